@@ -137,9 +137,9 @@ class _Conflicts:
                 if sent.omitted.get(name) and own.defaults.get(name) != sent.omitted[name]:
                     yield f"{field} is omitted where it has its default, and the default differs"
                 yield from self._types(type, sent.fields[name], field, in_event=in_event or known is not None)
-            elif name in own.assumed:
+            elif name in own.defaults:
                 self.defaulted.append(field)
-            elif name not in own.added:
+            else:
                 yield f"{field} has no default, and is not sent (the fields sent: {', '.join(sent.fields) or 'none'})"
         for name in sent.fields:
             if name not in own.fields:

@@ -4,25 +4,38 @@ The reader needs no schema of the writer, because records are encoded with the n
 
 - A value that lacks a field with a default, and also has an unknown field, is refused. The field may have been renamed
   or moved. Either difference alone is an added or a removed field, and is accepted.
-- A value with ``omit_defaults`` structs names the fields that it may omit, so those do not count as lacking.
+- A value names the fields that it may omit, as with ``omit_defaults``, so those do not count as lacking.
 - An event carries its version, and the result of its downcaster, under keys that actorkit 0.4.0 ignores. An event
   without these keys is taken to have the reader's version. As in the journal, only the outermost event is converted.
+- A long collection carries the versions once, so that a reader with the same versions need not visit its events.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import cached_property, lru_cache
 from itertools import repeat
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 from msgspec import Raw
 
 from actorkit.serialization import zones
 from actorkit.serialization.codec import converted
-from actorkit.serialization.encoding import Encoding, check_size, encoder_of
-from actorkit.serialization.marks import ARRAY_HEADS, DOWNCAST, MAP_HEADS, OMITTED, VERSION, joined_map, split_map
+from actorkit.serialization.encoding import CONTENT_MAX_BYTES, Encoding, check_size, encoder_of
+from actorkit.serialization.marks import (
+    ARRAY_HEADS,
+    DOWNCAST,
+    MAP_HEADS,
+    MARKS,
+    OMITTED,
+    PREFIX,
+    VERSION,
+    VERSIONS,
+    joined_map,
+    split_map,
+)
 from actorkit.serialization.model_types import is_model, storable
 from actorkit.serialization.models import CLASS_KEY, dumped, layout_of, parts_of_type, type_info
 from actorkit.serialization.schemas import Record, SchemaBuilder, Shape, Type, joined
@@ -58,31 +71,55 @@ class Exchange:
         self.schema = built.schema
         self.classes = built.classes
         self.type = self.schema[0].fields["value"]
-        self.has_events = any(map(is_event, self.classes))
-        self.has_defaults = any(record.assumed for record in self.schema)
-        self.nested = [
-            {name: type for name, type in record.fields.items() if _holds_records(type)} for record in self.schema
-        ]
+        events = {number: cls for number, cls in enumerate(self.classes) if is_event(cls)}
+        self.has_events = bool(events)
+        self._events = list(events.values())
+        self.versions = {cls.event_name: cls.event_version for cls in events.values()}
+        self.can_list_versions = all(
+            self.versions[cls.event_name] == cls.event_version and can_carry_version(self.schema[number])
+            for number, cls in events.items()
+        )
+        self.has_defaults = any(record.defaults for record in self.schema)
+        self.nested = self._fields_with(range(len(self.schema)))
         """For each record, the fields that may contain further records."""
         self.foreign = {cls: tuple(layout_of(cls).foreign) for cls in self.classes if is_model(cls)}
         """For each model, the fields whose types only Pydantic knows. They may contain records with defaults."""
         self.has_foreign = any(self.foreign.values())
         self.omitted = [
-            f"{cls.__name__}.{name}"
+            crc32(f"{cls.__name__}.{name}".encode())
             for cls, record in zip(self.classes, self.schema, strict=True)
-            for name in record.assumed
-            if name in record.omitted
+            for name in record.omitted
         ]
+
+    def _fields_with(self, records: Container[int]) -> list[dict[str, Type]]:
+        return [{name: type for name, type in each.fields.items() if _holds(type, records)} for each in self.schema]
+
+    @cached_property
+    def nested_events(self) -> list[dict[str, Type]]:
+        """For each record, the fields that may contain events at any depth."""
+        records = {number for number, cls in enumerate(self.classes) if is_event(cls)}
+        while True:
+            nested = self._fields_with(records)
+            holders = {number for number, fields in enumerate(nested) if fields}
+            if holders <= records:
+                return nested
+            records |= holders
 
     def marked(self, data: bytes) -> bytes:
         """Add their versions to the events in a value."""
         if not self.has_events:
             return data
-        return _encode(_Marking(self).value(self.type, Raw(data), ""))
+        # A downcaster may be declared after the handler.
+        if any(cls.event_downcaster is not None for cls in self._events):
+            both = _encode(_Marking(self, downcasts=True).value(self.type, Raw(data), ""))
+            # Otherwise only a reader that needs the older version fails.
+            if len(both) <= CONTENT_MAX_BYTES:
+                return both
+        return _encode(_Marking(self, downcasts=False).value(self.type, Raw(data), ""))
 
     def converted(self, data: bytes) -> bytes:
         """Convert the events in a value to this release's versions. Raises ``OtherRelease``."""
-        if not self.has_events:
+        if not self.has_events or PREFIX not in data:
             return data
         return _encode(_Conversion(self).value(self.type, Raw(data), ""))
 
@@ -90,7 +127,7 @@ class Exchange:
         """Name the fields that a value may omit."""
         if not self.omitted:
             return data
-        return _encode(_Omissions(self).value(self.type, Raw(data), ""))
+        return _encode(_OneMark(self, {OMITTED: self.omitted}).value(self.type, Raw(data), ""))
 
     def check_names(self, data: bytes, rewritten: bytes = b"") -> bool:
         """Raise ``OtherRelease`` if a default might replace a renamed field of a converted value.
@@ -175,12 +212,22 @@ def without_versions(value: Any) -> Any:
     if value.__class__ is list:
         return list(map(without_versions, value))
     if value.__class__ is dict:
-        return {key: without_versions(each) for key, each in value.items() if key not in (VERSION, DOWNCAST, OMITTED)}
+        return {key: without_versions(each) for key, each in value.items() if key not in MARKS}
     return value
 
 
-def _holds_records(type: Type) -> bool:
-    return any(shape.kind == "record" or any(map(_holds_records, shape.parts)) for shape in type)
+def _holds(type: Type, records: Container[int]) -> bool:
+    if any(shape.kind == "record" and shape.record in records for shape in type):
+        return True
+    return any(_holds(part, records) for shape in type for part in shape.parts)
+
+
+def _is_long_collection(type: Type, data: Raw) -> bool:
+    """Return whether a value is an array or a dict with at least 16 elements."""
+    if len(data) < 16:
+        return False
+    head = memoryview(data)[0]
+    return head in (0xDC, 0xDD) or (head in (0xDE, 0xDF) and any(shape.kind == "dict" for shape in type))
 
 
 class _Walk:
@@ -188,9 +235,11 @@ class _Walk:
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
+        self._nested = exchange.nested
+        self._is_done = False
 
     def value(self, type: Type, data: Raw, path: str) -> Any:
-        if not data:
+        if self._is_done or not data:
             return data
         head = memoryview(data)[0]
         if head in ARRAY_HEADS:
@@ -209,7 +258,11 @@ class _Walk:
             if record.__class__ is dict and (head == 0xDE or len(record) > 15):
                 return Raw(joined_map([_encode(part) for pair in record.items() for part in pair], head))
             return record
-        return {key: self.value(shape.parts[1], each, path) for key, each in members.items()}
+        for key, each in members.items():
+            members[key] = self.value(shape.parts[1], each, path)
+            if self._is_done:
+                break
+        return members
 
     def _pairs(self, type: Type, data: bytes, path: str) -> Raw:
         """Visit a map as an array of keys and values in turn, because a dict cannot have encoded keys."""
@@ -251,53 +304,105 @@ class _Walk:
                 types = [(), *record.fields.values()]
             else:
                 continue
-            return [*map(self.value, types, items, repeat(path)), *items[len(types) :]]
+            for place, part in enumerate(types[: len(items)]):
+                items[place] = self.value(part, items[place], path)
+                if self._is_done:
+                    break
+            return items
         return items
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
-        for name, type in self._exchange.nested[number].items():
+        for name, type in self._nested[number].items():
             if name in members:
                 members[name] = self.value(type, members[name], joined(path, name))
         return members
 
 
 class _Marking(_Walk):
+    def __init__(self, exchange: Exchange, *, downcasts: bool) -> None:
+        super().__init__(exchange)
+        self._nested = exchange.nested_events
+        self._downcasts = downcasts
+
+    def value(self, type: Type, data: Raw, path: str) -> Any:
+        exchange = self._exchange
+        if exchange.can_list_versions and not self._downcasts and _is_long_collection(type, data):
+            return _OneMark(exchange, {VERSIONS: exchange.versions}).value(type, data, path)
+        return super().value(type, data, path)
+
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         cls = self._exchange.classes[number]
         if not is_event(cls):
             return super()._record(number, members, path)
         if can_carry_version(self._exchange.schema[number]):
-            if cls.event_downcaster is not None:
+            if self._downcasts and cls.event_downcaster is not None:
                 members[DOWNCAST] = _downcast(cls, _encode(members))
             members[VERSION] = cls.event_version
         return members
 
 
-class _Omissions(_Walk):
-    """Marks only the first record that tolerates an unknown key, so that a long list costs little."""
+class _OneMark(_Walk):
+    """Marks only the first record that tolerates an unknown key, so that a long list costs little.
 
-    _is_done = False
+    That record is inside no field that a reader may drop.
+    """
 
-    def value(self, type: Type, data: Raw, path: str) -> Any:
-        if self._is_done:
-            return data
-        return super().value(type, data, path)
+    def __init__(self, exchange: Exchange, mark: dict[str, Any]) -> None:
+        super().__init__(exchange)
+        self._mark = mark
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         if self._exchange.schema[number].closed:
             return super()._record(number, members, path)
         self._is_done = True
-        return members | {OMITTED: self._exchange.omitted}
+        return members | self._mark
+
+
+class _Versions(_Walk):
+    """Takes the mark of a long collection out of it."""
+
+    found: dict[str, int] | None = None
+
+    def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
+        if VERSIONS not in members:
+            return super()._record(number, members, path)
+        self._is_done = True
+        self.found = _decode(members.pop(VERSIONS))
+        return members
 
 
 class _Conversion(_Walk):
+    def __init__(self, exchange: Exchange, versions: dict[str, int] | None = None) -> None:
+        """``versions`` is the mark of the long collection that is being converted."""
+        super().__init__(exchange)
+        self._nested = exchange.nested_events
+        self._versions = versions
+
+    def value(self, type: Type, data: Raw, path: str) -> Any:
+        if self._versions is not None or not _is_long_collection(type, data) or VERSIONS.encode() not in bytes(data):
+            return super().value(type, data, path)
+        exchange = self._exchange
+        versions = _Versions(exchange)
+        bare = versions.value(type, data, path)
+        if exchange.can_list_versions and versions.found == exchange.versions:
+            return bare
+        return _Conversion(exchange, versions.found or {}).value(type, Raw(_encode(bare)), path)
+
+    def _written_version(self, event: Any, members: dict[Any, Any]) -> Any:
+        if VERSION in members:
+            return _decode(members.pop(VERSION))
+        versions = self._versions or {}
+        if event.event_name in versions:
+            return versions[event.event_name]
+        if any(version != event.event_version for version in versions.values()):
+            raise OtherRelease(f"another release wrote no version for {event.event_name!r}. Keep the event's name")
+        return event.event_version
+
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         cls = self._exchange.classes[number]
         if not is_event(cls):
             return super()._record(number, members, path)
-        if VERSION not in members:
-            return members
-        version = _decode(members.pop(VERSION))
+        version = self._written_version(cls, members)
         downcast = members.pop(DOWNCAST, b"\xc0")
         if version == cls.event_version:
             return members
@@ -308,7 +413,8 @@ class _Conversion(_Walk):
         if version > cls.event_version:
             raise OtherRelease(
                 f"another release wrote the event {cls.event_name!r} in version {version}, and this one knows versions "
-                f"up to {cls.event_version}. Keep a @downcasts function there until this release has gone"
+                f"up to {cls.event_version}. Keep a @downcasts function there until this release has gone, and keep "
+                "the value small enough to hold both versions"
             )
         record = self._exchange.schema[number]
         if version == cls.event_version:
@@ -328,16 +434,16 @@ class _Names(_Walk):
         self.unknown: set[str] = set()
         self.foreign: set[str] = set()
         """The paths of the keys in values that only Pydantic can read."""
-        self._omitted: list[str] = []
+        self._omitted: list[int] = []
         self.value(exchange.type, Raw(data), "")
-        self.lacking.difference_update(self._omitted)
+        self.lacking = {name for name in self.lacking if crc32(name.encode()) not in self._omitted}
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         record = self._exchange.schema[number]
         cls = self._exchange.classes[number]
         if OMITTED in members:
             self._omitted = _decode(members.pop(OMITTED))
-        for name in record.assumed:
+        for name in record.defaults:
             if name not in members:
                 self.lacking.add(f"{cls.__name__}.{name}")
         for name in self._exchange.foreign.get(cls, ()):

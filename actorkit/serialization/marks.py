@@ -11,16 +11,19 @@ from msgspec import Raw
 PREFIX: Final = b"@ak."
 VERSION: Final = "@ak.v"
 """The version of an event."""
+VERSIONS: Final = "@ak.vs"
+"""The versions of all events in a long collection, by their names. The collection's first record has this mark."""
 DOWNCAST: Final = "@ak.down"
 """The version that an event's downcaster writes, and its result."""
 OMITTED: Final = "@ak.omit"
-"""The fields, anywhere in the value, that the writer leaves out when they have their default."""
+"""A hash of each field, anywhere in the value, that the writer leaves out when it is unset or has its default."""
+MARKS: Final = (VERSION, VERSIONS, DOWNCAST, OMITTED)
 
 MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 
 _REPEATED_MAX_BYTES: Final = 100_000
-_KEYS: Final = frozenset(map(msgspec.msgpack.encode, (VERSION, DOWNCAST, OMITTED)))
+_KEYS: Final = frozenset(map(msgspec.msgpack.encode, MARKS))
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 
 

@@ -307,8 +307,10 @@ class Signature:
             if self.digest(args) != digest and digest not in self.earlier_digests(args):
                 raise
             return args
+        # A ``TypedDict`` drops unknown keys too, although it is not among those records.
+        may_drop = self.has_records or (self._exchange is not None and self.encode(args) != arguments)
         # A different digest alone proves no loss: the sender may have different defaults.
-        if self.has_records and self.digest(args) != digest:
+        if may_drop and self.digest(args) != digest:
             why = self._loss_in(arguments, args)
             if why and digest not in self.earlier_digests(args):
                 raise TypeError(why)

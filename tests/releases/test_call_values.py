@@ -5,7 +5,7 @@ from dataclasses import make_dataclass
 from datetime import datetime
 from enum import Enum
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -49,6 +49,18 @@ def omitting(*names):
     return struct(*names, "untouched", omit_defaults=True)
 
 
+def adding(*names):
+    return msgspec.defstruct("Money", [(name, int, added(default=0)) for name in names])
+
+
+def unset(*names):
+    return msgspec.defstruct("Money", [(name, int | msgspec.UnsetType, msgspec.UNSET) for name in (*names, "never")])
+
+
+def optional_keys(*names):
+    return TypedDict("Money", dict.fromkeys((*names, "never"), int), total=False)
+
+
 def dataclass(*names):
     return make_dataclass("Money", [(name, int, 0) for name in names])
 
@@ -82,7 +94,7 @@ def nested(kinds, declared, value):
     return declared, value
 
 
-@pytest.mark.parametrize("record", [struct, omitting, dataclass, model])
+@pytest.mark.parametrize("record", [struct, omitting, adding, unset, optional_keys, dataclass, model])
 def test_a_value_is_refused_exactly_if_a_field_may_have_been_renamed(record, sim_seed):
     random = Random(sim_seed)
     for _ in range(40):
@@ -111,12 +123,6 @@ def test_a_field_that_has_moved_into_a_nested_record_is_refused(send):
     new = msgspec.defstruct("Outer", [("inner", struct("a", "cents"))])
     with pytest.raises((TypeError, OtherRelease), match="cents"):
         send(old(inner(), 7), old, new)
-
-
-def test_an_added_field_is_no_renamed_one():
-    old = struct("a")
-    new = msgspec.defstruct("Money", [("b", int, added(default=3))])
-    assert replied(old(7), old, new) == new(3)
 
 
 def test_a_reply_of_0_4_0_that_omits_defaults_is_checked_too():
@@ -167,6 +173,72 @@ def test_removing_the_marks_restores_the_bytes(inner, kind):
     marked = echo_of(declared).reply.encode(value)
     assert marked != unmarked(marked)
     assert unmarked(marked) == msgspec.msgpack.encode(value)
+
+
+class Mills(Event, name="Paid", version=2):
+    amount: int
+
+
+upcasts(Mills, version=1)(lambda old: {"amount": old["amount"] * 1000})
+
+
+def many(kinds, event, is_dict):
+    """Return the type and the value of a long collection of nested events."""
+    declared, value = nested(kinds, type(event), event)
+    values = [None, *[value] * 20]
+    if is_dict:
+        return dict[int, declared | None], dict(enumerate(values))
+    return list[declared | None], values
+
+
+@pytest.mark.parametrize("send", [replied, passed])
+def test_a_long_collection_carries_its_versions_once(send, sim_seed):
+    random = Random(sim_seed)
+    for _ in range(15):
+        kinds = random.choices(range(7), k=random.randint(0, 2))
+        is_dict = random.random() < 0.5
+        old, euros = many(kinds, Euros(7), is_dict)
+        both, cents = many(kinds, Cents(700), is_dict)
+        new, mills = many(kinds, Mills(7000), is_dict)
+        marked = echo_of(old).reply.encode(euros)
+        assert marked.count(b"@ak.") == 1
+        assert unmarked(marked) == msgspec.msgpack.encode(euros)
+        assert msgspec.msgpack.decode(marked, type=old) == euros
+        assert send(euros, old, old) == euros
+        assert send(euros, old, new) == mills
+        assert send(cents, both, old) == euros
+        with pytest.raises((TypeError, OtherRelease), match="@downcasts"):
+            send(mills, new, old)
+
+
+def test_a_changed_record_does_not_hide_the_versions():
+    old = msgspec.defstruct("Row", [("first", Euros), ("second", Euros)])
+    new = msgspec.defstruct("Row", [("second", Mills)])
+    assert replied([old(Euros(1), Euros(2))] * 20, list[old], list[new]) == [new(Mills(2000))] * 20
+    closed = msgspec.defstruct("Row", [("second", Euros)], forbid_unknown_fields=True)
+    assert replied([closed(Euros(2))] * 20, list[closed], list[new]) == [new(Mills(2000))] * 20
+
+
+def test_events_with_one_name_keep_their_own_versions():
+    pairs = replied([(Euros(1), Mills(2))] * 20, list[tuple[Euros, Mills]], list[tuple[Mills, Mills]])
+    assert pairs == [(Mills(1000), Mills(2))] * 20
+
+
+def test_a_reply_without_room_for_both_versions_fails_only_in_the_old_release():
+    old = tuple[bytes, list[Euros]]
+    new = tuple[bytes, list[Cents]]
+    value = (bytes(997_000), [Cents(700)] * 100)
+    assert replied(value, new, new) == value
+    with pytest.raises(OtherRelease, match="both versions"):
+        replied(value, new, old)
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+def test_a_model_does_not_take_a_mark_for_an_extra_field(extra):
+    row = create_model("Row", __config__={"extra": extra}, a=(int, 0))
+    declared = list[tuple[row, Euros, optional_keys("b")]]
+    value = [(row(a=1), Euros(7), {})] * 20
+    assert replied(value, declared, declared) == value
 
 
 def test_an_event_that_the_old_version_cannot_express_fails_only_there():
