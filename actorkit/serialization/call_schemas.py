@@ -57,7 +57,8 @@ def _versions(event: Any) -> EventVersions:
 
 def conflicts(reader: ValueSchema, writer: ValueSchema) -> list[str]:
     """Describe why one release cannot read the values of another."""
-    if reader == writer:
+    # ``==`` would ignore the order of a named tuple's fields.
+    if msgspec.msgpack.encode(reader) == msgspec.msgpack.encode(writer):
         return []
     return list(dict.fromkeys(_Conflicts(reader, writer).all()))
 
@@ -94,6 +95,8 @@ class _Conflicts:
                 if not self._is_wider(sent, own):
                     written = format_type(sent, self._writer.records)
                     yield f"{where} is sent as {written}, and read as {format_type(own, self._reader.records)}"
+            elif shape.kind == "record" and reader.kind == "anything":
+                yield f"{where} is sent as {self._writer.names[shape.record]}, and read without a type"
             elif shape.kind == reader.kind == "record":
                 yield from self._records(reader.record, shape.record, in_event=in_event)
             else:

@@ -13,6 +13,7 @@ The reader needs no schema of the writer, because records are encoded with the n
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
+from dataclasses import is_dataclass
 from functools import cached_property, lru_cache
 from itertools import repeat
 from typing import Any, Final
@@ -21,6 +22,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Raw
 
+from actorkit.logs import get_logger
 from actorkit.serialization import zones
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES, Encoding, check_size, encoder_of
@@ -36,11 +38,13 @@ from actorkit.serialization.marks import (
     joined_map,
     split_map,
 )
-from actorkit.serialization.model_types import is_model, storable
+from actorkit.serialization.metadata import constant_defaults
+from actorkit.serialization.model_types import is_field_info, is_model, storable
 from actorkit.serialization.models import CLASS_KEY, dumped, layout_of, parts_of_type, type_info
 from actorkit.serialization.schemas import Record, SchemaBuilder, Shape, Type, joined
 from actorkit.serialization.values import find_alteration
 
+_log = get_logger("actorkit.serialization")
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 _decode: Final = msgspec.msgpack.Decoder().decode
 _decode_map: Final = msgspec.msgpack.Decoder(dict[Any, Raw]).decode
@@ -68,7 +72,7 @@ class Exchange:
 
     def __init__(self, declared: Any) -> None:
         built = SchemaBuilder(msgspec.defstruct("Value", [("value", storable(declared))]))
-        self.schema = built.schema
+        self.schema = tuple(map(_with_pydantic_defaults, built.schema, built.classes))
         self.classes = built.classes
         self.type = self.schema[0].fields["value"]
         events = {number: cls for number, cls in enumerate(self.classes) if is_event(cls)}
@@ -79,7 +83,13 @@ class Exchange:
             self.versions[cls.event_name] == cls.event_version and can_carry_version(self.schema[number])
             for number, cls in events.items()
         )
-        self.has_defaults = any(record.defaults for record in self.schema)
+        self.has_defaults = any(each.defaults for each in self.schema)
+        self.unfilled = [
+            [name for name in _pydantic_fields(cls) if name in record.fields and name not in record.defaults]
+            for cls, record in zip(self.classes, self.schema, strict=True)
+        ]
+        """For each record, the fields that would read as their ``pydantic.Field`` object if they were missing."""
+        self.has_unfilled = any(self.unfilled)
         self.nested = self._fields_with(range(len(self.schema)))
         """For each record, the fields that may contain further records."""
         self.foreign = {cls: tuple(layout_of(cls).foreign) for cls in self.classes if is_model(cls)}
@@ -119,9 +129,11 @@ class Exchange:
 
     def converted(self, data: bytes) -> bytes:
         """Convert the events in a value to this release's versions. Raises ``OtherRelease``."""
-        if not self.has_events or PREFIX not in data:
-            return data
-        return _encode(_Conversion(self).value(self.type, Raw(data), ""))
+        if self.has_events and (PREFIX in data or any(cls.event_upcasters for cls in self._events)):
+            data = _encode(_Conversion(self).value(self.type, Raw(data), ""))
+        if self.has_unfilled:
+            _Unfilled(self).value(self.type, Raw(data), "")
+        return data
 
     def with_omissions(self, data: bytes) -> bytes:
         """Name the fields that a value may omit."""
@@ -214,6 +226,28 @@ def without_versions(value: Any) -> Any:
     if value.__class__ is dict:
         return {key: without_versions(each) for key, each in value.items() if key not in MARKS}
     return value
+
+
+def _pydantic_fields(cls: Any) -> dict[str, Any]:
+    if not is_dataclass(cls):
+        return {}
+    return {name: default for name, default in constant_defaults(cls).items() if is_field_info(default)}
+
+
+def _with_pydantic_defaults(record: Record, cls: Any) -> Record:
+    """Add the defaults that a Pydantic dataclass declares with ``Field``, which a stored schema leaves out."""
+    # The decoder calls no factory. It gives a missing field the value of the class's attribute.
+    hidden = [name for name, field in _pydantic_fields(cls).items() if getattr(cls, name, field) is field.default]
+    return msgspec.structs.replace(record, defaults=dict.fromkeys(hidden, "made anew") | record.defaults)
+
+
+@lru_cache(maxsize=1024)
+def _warn_of_missing_version(event: Any) -> None:
+    why = (
+        "actorkit 0.4.0, or a caller without the class, wrote this event into a call or a run. It is read as the "
+        "current version. If it has an earlier one, roll back until those runs and messages have ended"
+    )
+    _log.warning("schema.version_assumed", event_name=event.event_name, version=event.event_version, why=why)
 
 
 def _holds(type: Type, records: Container[int]) -> bool:
@@ -396,12 +430,16 @@ class _Conversion(_Walk):
             return versions[event.event_name]
         if any(version != event.event_version for version in versions.values()):
             raise OtherRelease(f"another release wrote no version for {event.event_name!r}. Keep the event's name")
+        if event.event_upcasters:
+            _warn_of_missing_version(event)
         return event.event_version
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         cls = self._exchange.classes[number]
         if not is_event(cls):
             return super()._record(number, members, path)
+        if VERSION not in members and not self._versions and not can_carry_version(self._exchange.schema[number]):
+            return members
         version = self._written_version(cls, members)
         downcast = members.pop(DOWNCAST, b"\xc0")
         if version == cls.event_version:
@@ -423,6 +461,15 @@ class _Conversion(_Walk):
                     raise OtherRelease(f"another release's @downcasts function must return {cls.__name__}.{name} too")
         # Build the event as a replay would. An upcaster may leave old fields, rely on defaults, or return objects.
         return Raw(encoder_of(cls)(converted(_upcast(cls, version, fields), cls)))
+
+
+class _Unfilled(_Walk):
+    def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
+        for name in self._exchange.unfilled[number]:
+            if name not in members:
+                field = f"{self._exchange.classes[number].__name__}.{name}"
+                raise OtherRelease(f"another release wrote no {field}. Give it a default without pydantic.Field")
+        return super()._record(number, members, path)
 
 
 class _Names(_Walk):

@@ -5,12 +5,14 @@ from dataclasses import make_dataclass
 from datetime import datetime
 from enum import Enum
 from random import Random
-from typing import NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
+import pydantic
 import pytest
 from pydantic import BaseModel, create_model
+from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, downcasts, upcasts
 from actorkit.errors import IdempotencyKeyReused
@@ -65,6 +67,11 @@ def dataclass(*names):
     return make_dataclass("Money", [(name, int, 0) for name in names])
 
 
+def validated(*names):
+    members = {name: pydantic.Field(default=0) for name in names}
+    return pydantic.dataclasses.dataclass(type("Money", (), members | {"__annotations__": dict.fromkeys(names, int)}))
+
+
 def model(*names):
     return create_model("Money", **dict.fromkeys(names, (int, 0)))
 
@@ -94,7 +101,7 @@ def nested(kinds, declared, value):
     return declared, value
 
 
-@pytest.mark.parametrize("record", [struct, omitting, adding, unset, optional_keys, dataclass, model])
+@pytest.mark.parametrize("record", [struct, omitting, adding, unset, optional_keys, dataclass, validated, model])
 def test_a_value_is_refused_exactly_if_a_field_may_have_been_renamed(record, sim_seed):
     random = Random(sim_seed)
     for _ in range(40):
@@ -123,6 +130,20 @@ def test_a_field_that_has_moved_into_a_nested_record_is_refused(send):
     new = msgspec.defstruct("Outer", [("inner", struct("a", "cents"))])
     with pytest.raises((TypeError, OtherRelease), match="cents"):
         send(old(inner(), 7), old, new)
+
+
+@pytest.mark.parametrize("send", [replied, passed])
+@pytest.mark.parametrize("options", [{"gt": 0}, {"default_factory": int}])
+def test_a_missing_value_never_reads_as_its_pydantic_field(send, options):
+    @pydantic.dataclasses.dataclass
+    class Money:
+        a: int
+        b: int = pydantic.Field(**options)
+
+    old = dataclass("a")
+    assert conflicts(value_schema(Money), value_schema(old))
+    with pytest.raises((TypeError, OtherRelease)):
+        send(old(1), old, Money)
 
 
 def test_a_reply_of_0_4_0_that_omits_defaults_is_checked_too():
@@ -263,6 +284,19 @@ def test_a_converted_event_keeps_its_time_zone():
     assert EventCodec([Later]).decode("Due", 1, stored).when.tzinfo is at.tzinfo
 
 
+def test_an_assumed_version_is_reported_once():
+    class Later(Event, version=2):
+        amount: int
+
+    upcasts(Later, version=1)(lambda old: old)
+    reply = echo_of(list[Later]).reply
+    with capture_logs() as logs:
+        reply.decode(reply.encode([Later(7)] * 20))
+        assert logs == []
+        reply.decode(msgspec.msgpack.encode([Later(7)] * 20))
+    assert [each["event"] for each in logs] == ["schema.version_assumed"]
+
+
 def test_events_are_exchanged_with_a_node_that_knows_no_versions():
     reply = echo_of(Cents).reply
     assert reply.decode(msgspec.msgpack.encode(Cents(700))) == Cents(700)
@@ -279,6 +313,8 @@ def test_events_are_exchanged_with_a_node_that_knows_no_versions():
         (Enum("Size", "S M"), Enum("Size", "M S"), False),
         (Enum("Size", {"S": "s"}), Enum("Size", {"S": "small"}), False),
         (int, float, False),
+        (Euros, Any, False),
+        (NamedTuple("Point", [("x", int), ("y", int)]), NamedTuple("Point", [("y", int), ("x", int)]), False),
         (None, int, False),
         (int | None, str | None, False),
         (struct("a", "b", array_like=True), struct("b", "a", array_like=True), False),
