@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._util.strain import end_slice
 from actorkit.errors import ConfigurationError, EventError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.engine.checksums import (
     DAMAGED,
@@ -186,7 +187,7 @@ async def _replay(
             for after in ahead.keys() - wanted:
                 ahead.pop(after).cancel()
             ahead |= {after: asyncio.create_task(read(after)) for after in wanted if after not in ahead}
-            await asyncio.sleep(0)
+            await end_slice()
             recovery.fold(entity_type, stream, page)
     finally:
         for task in ahead.values():

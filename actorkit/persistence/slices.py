@@ -9,7 +9,6 @@ dataclasses and attrs classes are sliced, at any depth. Any other value, such as
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import date, datetime
@@ -22,6 +21,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_arg
 import msgspec
 from msgspec import UnsetType
 
+from actorkit._util.strain import end_slice
 from actorkit.serialization import plain, zones
 from actorkit.serialization.codec import decoder_for
 from actorkit.serialization.comparison import Comparison, Difference, not_a_field
@@ -163,7 +163,7 @@ class _Encoder:
             raise unencodable(value, name, self._encode, error) from error
         if self._checks:
             self._comparison.check(name, value, decoder_of(declared)(data))
-        await asyncio.sleep(0)
+        await end_slice()
         return data
 
 
@@ -280,7 +280,7 @@ class _Decoder:
     async def _spend(self, cost_bytes: int) -> None:
         """Call this before a step. It lets other work run first, if the step does not fit into the present turn."""
         if self._spent_bytes and self._spent_bytes + cost_bytes > _SLICES_IN_A_TURN * _SLICE_BYTES:
-            await asyncio.sleep(0)
+            await end_slice()
             self._spent_bytes = 0
         self._spent_bytes += cost_bytes
 

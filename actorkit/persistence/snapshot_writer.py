@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
+from actorkit._util.strain import Strain
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.partitioned.groups import PerPartition
@@ -64,8 +65,11 @@ class _Queue:
 class SnapshotWriter:
     """Queues snapshots and stores them. A newer snapshot of a stream replaces one that is waiting."""
 
-    def __init__(self, store: Store, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]) -> None:
+    def __init__(
+        self, store: Store, *, keep: int, waiting_max: int, strain: Strain, fatal: Callable[[JournalFailed], None]
+    ) -> None:
         self._store = store
+        self._strain = strain
         self._fatal = fatal
         self._tasks = Tasks("actorkit.snapshots", log_crash)
         self._keep = keep
@@ -163,7 +167,8 @@ class SnapshotWriter:
                 wait_s = snapshot.not_before_s - asyncio.get_running_loop().time()
                 if wait_s > 0:
                     await asyncio.sleep(wait_s)
-                made = await snapshot.make()
+                with self._strain.giving_way():
+                    made = await snapshot.make()
             else:
                 made = snapshot
             if made is None or queue.is_discarded:

@@ -41,6 +41,7 @@ _PUSH_WAIT_S: Final = 2.0
 _LATE_S: Final = 1.0
 """How much older than usual the views may get before a node asks for digests of all shards."""
 _ASK_AGAIN_S: Final = 0.1
+_ASK_AGAIN_MAX_S: Final = 1.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
 """The maximum size of one encoded list of updates from a peer, which may arrive in several ``Updates`` messages.
 
@@ -87,8 +88,12 @@ class _PeerProgress:
         """The time of the unanswered ``DigestRequest`` to the peer; ``None`` if there is none."""
         self.last_asked_s = float("-inf")
         self.last_asked_all_s = float("-inf")
+        self.first_asked_s = float("inf")
+        """Since when hand-offs have waited for the peer's copies."""
         self.must_list_all = False
         """True if a hand-off waits for the list of the peer's copies. The next request asks for it."""
+        self.first_copy_s = float("-inf")
+        """When the peer last sent a shard of which this node had no copy."""
         self.received = 0
         """The number of the peer's last ``Digest``; 0 if the next one must list all shards."""
         self.voucher = Voucher()
@@ -96,6 +101,7 @@ class _PeerProgress:
         """The versions that the peer has reported of its own shards, and that have not arrived here yet."""
         self.copies: set[int] = set()
         """The shards of which the peer has reported a complete copy."""
+        self.filled = 0
         self.is_copying = True
         """False once the peer has had a copy of every shard of which this node has one."""
         self.reported = 0
@@ -146,6 +152,9 @@ class AntiEntropy:
         self._check_age_s = float("-inf")
         self.older: Collection[str] = ()
         """The addresses of the nodes of release 0.3.0 and earlier. They cannot continue a document in a new tenure."""
+        self.strain = 0.0
+        self.filled = 0
+        """Each ``Digest`` carries this value and ``strain``."""
 
     @property
     def peers(self) -> Collection[str]:
@@ -159,14 +168,19 @@ class AntiEntropy:
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
 
     def copied(self, address: str) -> int | None:
-        """Return how many shards the peer at ``address`` has copied, or ``None`` if it is not copying any more."""
+        """Return a number that grows while the peer at ``address`` loads its views, or ``None`` once it has them."""
         peer = self._peers.get(address)
-        return len(peer.copies) if peer is not None and peer.is_copying else None
+        if peer is None or not peer.is_copying:
+            return None
+        return len(peer.copies) + peer.filled
 
     def ask_for_copies(self, address: str, now_s: float) -> list[Effect]:
         """Ask a peer which shards it has, unless it has just been asked that. Its list of changes omits its copies."""
         peer = self._peers[address]
-        peer.must_list_all = now_s >= peer.last_asked_all_s + _ASK_AGAIN_S
+        # The list is long, so a peer that takes minutes is not asked ten times a second.
+        peer.first_asked_s = min(peer.first_asked_s, now_s)
+        pause_s = min(_ASK_AGAIN_S + (now_s - peer.first_asked_s) / 10, _ASK_AGAIN_MAX_S)
+        peer.must_list_all = now_s >= peer.last_asked_all_s + pause_s
         if peer.must_list_all and peer.asked_s is None:
             return [self._ask(address, now_s)]
         return []
@@ -236,7 +250,7 @@ class AntiEntropy:
         if now_s < self._check_age_s:
             return False
         turn_s = self._settings.round_s * len(self._peers) / max(1, self._settings.round_peers)
-        left_s = turn_s + _LATE_S - self._catalog.oldest_s(now_s)
+        left_s = turn_s + _LATE_S - self._catalog.oldest_document_s(now_s)
         self._check_age_s = now_s + left_s
         return left_s < 0
 
@@ -375,7 +389,14 @@ class AntiEntropy:
             states = tuple(catalog.state(shard, now_s, is_current=shard in current) for shard in shards[first:end])
             self._numbers += 1
             digest = Digest(
-                self._generation(), request.asked_s, states, end < len(shards), self._numbers, peer.reported
+                self._generation(),
+                request.asked_s,
+                states,
+                end < len(shards),
+                self._numbers,
+                peer.reported,
+                self.strain,
+                self.filled,
             )
             effects.append(Send(address, digest))
             peer.reported = self._numbers
@@ -387,6 +408,7 @@ class AntiEntropy:
         if not digest.after or not is_unbroken:
             peer.voucher = Voucher()
             peer.awaited.clear()
+        peer.filled = digest.filled
         peer.received = digest.number if is_unbroken else 0
         for state in digest.states:
             catalog.end_vouching(state.shard, peer.voucher)
@@ -427,10 +449,17 @@ class AntiEntropy:
         since_s = now_s - self._settings.answer_timeout_s
         known: dict[int, Version] = {}
         for shard in shards:
-            if shard not in self._wanted or self._wanted[shard][1] < since_s:
+            if shard not in self._wanted or self._awaited_since_s(shard) < since_s:
                 self._wanted[shard] = address, now_s
                 known[shard] = self._catalog.version(shard)
         return known
+
+    def _awaited_since_s(self, shard: int) -> float:
+        """Return when a shard was requested. That time starts again while the peer sends other first copies."""
+        address, asked_s = self._wanted[shard]
+        if self._catalog.version(shard) != NOTHING:
+            return asked_s
+        return max(asked_s, self._peers[address].first_copy_s)
 
     def _take_updates(self, address: str, peer: _PeerProgress, message: Updates, now_s: float) -> list[Effect]:
         if message.begin == 0:
@@ -445,12 +474,12 @@ class AntiEntropy:
         lacking: list[int] = []
         if not message.more:
             self._counters.update_bytes_received += len(peer.incoming)
-            lacking = self._apply(address, _decode(peer.incoming), effects)
+            lacking = self._apply(address, _decode(peer.incoming), effects, now_s)
             peer.incoming.clear()
         known = self._want(address, lacking, now_s)
         return [*effects, Send(address, Want(self._generation(), message.number, known))]
 
-    def _apply(self, address: str, updates: list[Update], effects: list[Effect]) -> list[int]:
+    def _apply(self, address: str, updates: list[Update], effects: list[Effect], now_s: float) -> list[int]:
         """Apply a peer's updates, and append the resulting effects to ``effects``.
 
         Return the shards whose updates could not be applied, and which must be requested again.
@@ -459,6 +488,7 @@ class AntiEntropy:
         changed: dict[str, bytes] = {}
         lacking: list[int] = []
         for update in updates:
+            is_first_copy = not update.first and self._catalog.version(update.shard) == NOTHING
             try:
                 values = self._catalog.take(update)
             except UpdateRefused as error:
@@ -471,6 +501,8 @@ class AntiEntropy:
             else:
                 self._wanted.pop(update.shard, None)
                 changed.update(values)
+                if is_first_copy and values:
+                    self._peers[address].first_copy_s = now_s
         if changed:
             effects.append(Changed(changed))
         return lacking

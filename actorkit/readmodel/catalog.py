@@ -390,11 +390,19 @@ class Catalog:
 
     def oldest_s(self, now_s: float) -> float:
         """Return an upper bound on how far any shard's replica lags behind the journal; infinity if unknown."""
+        self._refresh_own(now_s)
+        return now_s - min(map(_Shard.sure_s, self._shards))
+
+    def oldest_document_s(self, now_s: float) -> float:
+        """Like ``oldest_s``, without the views that this node computes itself. No peer can help with those."""
+        self._refresh_own(now_s)
+        return now_s - min(max(each.fresh_s, each.voucher.fresh_s) for each in self._shards)
+
+    def _refresh_own(self, now_s: float) -> None:
         # Metrics are collected in another thread.
         for shard, document in self._written.copy().items():
             if self._is_current(document):
                 self._shards[shard].fresh_s = now_s
-        return now_s - min(map(_Shard.sure_s, self._shards))
 
     def state(self, shard: int, now_s: float, *, is_current: bool) -> DocumentVersion:
         """Return the version and the lag of a shard. The lag is 0 only for a shard that ``current`` has listed."""

@@ -16,7 +16,8 @@ publishes the result. If that read fails, the entity is passivated, and this mod
 Entities with short histories share one read, as they do in an activation. The others are replayed one by one. Each kind
 of work has tasks of its own, so that a long fill, a large entity or a slow archive delays no other shard. A read is
 retried until it succeeds, and only then has its shard caught up. On a node that already serves calls, as after a
-fail-over, a fill takes only the time that those calls leave.
+fail-over, a fill takes only the time that those calls leave. Any node pauses between pages while the cluster's calls
+are slow. Its views then get older, and say so.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import asyncio
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, Literal
 
 import structlog
@@ -44,6 +46,7 @@ _PROGRESS_S: Final = 5.0
 _PAUSE_PER_TURN: Final = 50
 """A turn of the event loop lasts longer the busier the node is. A fill pauses for this many turns after each page."""
 _PAUSE_MAX_S: Final = 2.0
+_GROUPED_AT_ONCE: Final = 1_000
 _FROM_ARCHIVE_AT_ONCE: Final = 8
 _WHOLE_LOG_MAX: Final = 1_000
 """A longer log is not read from its beginning. Its entities are listed instead."""
@@ -87,11 +90,16 @@ class CatchingUp:
         alone_max: int,
         fatal: Callable[[JournalFailed], None],
         is_serving: Callable[[], bool] = lambda: False,
+        pause_s: Callable[[float], float] = lambda worked_s: 0.0,
     ) -> None:
-        """Create an instance with nothing to read yet. ``alone_max`` entities are replayed one by one at a time."""
+        """Create an instance with nothing to read yet. ``alone_max`` entities are replayed one by one at a time.
+
+        ``pause_s`` is ``Strain.pause_s``.
+        """
         self._reader = reader
         self._shards = shards
         self._is_serving = is_serving
+        self._pause_s = pause_s
         self._tasks = read_model_tasks("catching-up", fatal)
         self._loop = asyncio.get_running_loop()
         self._goals: dict[int, Goal] = {}
@@ -106,6 +114,8 @@ class CatchingUp:
         self._tasks_max: dict[_Work, int] = {"alone": alone_max, "from the archive": _FROM_ARCHIVE_AT_ONCE}
         self.entities_read = 0
         """The number of entities that were replayed since there was last nothing to read."""
+        self.entities_filled = 0
+        """The number of entities that were replayed without a sign in the log, as in a fill. It never falls."""
         self.failure = ""
         """The reason why the last read failed; empty once everything has been read."""
         self._log_progress_s = self._log_failure_s = 0.0
@@ -263,13 +273,17 @@ class CatchingUp:
             return shard in goals and self._goals.get(shard) is goals[shard] and type in goals[shard].unknown
 
         async def read(streams: Sequence[str]) -> None:
+            began_s = self._loop.time()
             left = await self._reader.read_together(streams)
+            self.entities_filled += len(streams) - len(left)
             self._count(len(streams) - len(left))
             for stream in left:
                 if is_wanted(stream.partition("/")[0], shard_of(stream, self._shards)):
                     self._request(stream, 0, "alone")
             if streams and self._is_serving():
                 await self._give_way()
+            else:
+                await self._pause_after(began_s)
 
         listed = 0
         for type in sorted({type for goal in goals.values() for type in goal.unknown}):
@@ -284,6 +298,11 @@ class CatchingUp:
         began_s = self._loop.time()
         await asyncio.sleep(0)
         await asyncio.sleep(min(_PAUSE_PER_TURN * (self._loop.time() - began_s), _PAUSE_MAX_S))
+
+    async def _pause_after(self, began_s: float) -> None:
+        pause_s = self._pause_s(self._loop.time() - began_s)
+        if pause_s:
+            await asyncio.sleep(pause_s)
 
     def _finish(self, shard: int) -> None:
         goal = self._goals.get(shard)
@@ -313,6 +332,8 @@ class CatchingUp:
 
     def _was_read(self, request: _Unread) -> None:
         self._count(1)
+        if not request.sequence:
+            self.entities_filled += 1
         if self._is_open(request):
             del self._unread[request.stream]
             self._unread_counts[request.shard] -= 1
@@ -328,7 +349,8 @@ class CatchingUp:
 
     async def _read_groups(self) -> None:
         queue = self._queues["in a group"]
-        requests = list(queue)
+        began_s = self._loop.time()
+        requests = list(islice(queue, _GROUPED_AT_ONCE))
         left = set(await self._reader.read_together([each.stream for each in requests if self._is_open(each)]))
         for request in requests:
             queue.popleft()
@@ -336,6 +358,8 @@ class CatchingUp:
                 self._queue(request, "alone")
             else:
                 self._was_read(request)
+        if len(requests) == _GROUPED_AT_ONCE:
+            await self._pause_after(began_s)
 
     async def _read_alone(self, request: _Unread) -> None:
         if not self._is_open(request):

@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 
 from actorkit._util.clock import Clock
+from actorkit._util.strain import Strain
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Store
 from actorkit.readmodel.catalog import Catalog
@@ -36,6 +37,7 @@ class Following:
         shards: range,
         *,
         owned: Container[int],
+        strain: Strain,
         clock: Clock,
     ) -> None:
         self._store = store
@@ -43,6 +45,7 @@ class Following:
         self._catching_up = catching_up
         self._shards = shards
         self._owned = owned
+        self._strain = strain
         self._clock = clock
         self._is_due = asyncio.Event()
         self._log_again_s = float("-inf")
@@ -64,7 +67,8 @@ class Following:
                 _log.warning("readmodel.positions_unknown", why=str(error))
                 await asyncio.sleep(_PAUSE_MAX_S)
             # A busy entity is replayed in every pass. The pause leaves at least half of the time to other work.
-            await asyncio.sleep(min(self._clock.lease_s() - began_s, _PAUSE_MAX_S))
+            took_s = self._clock.lease_s() - began_s
+            await asyncio.sleep(min(max(took_s, self._strain.pause_s(took_s)), _PAUSE_MAX_S))
             self._is_due.clear()
 
     def _is_free(self, shard: int) -> bool:

@@ -58,6 +58,10 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest
     """Identifies this message. It is 0 from release 0.3.0 and earlier, whose digests always list all shards."""
     after: int = 0
     """The number of the ``Digest`` that this one follows, or 0 if it starts a list of all shards."""
+    strain: float = 0.0
+    """The sender's ``Strain.own_level``."""
+    filled: int = 0
+    """The number of entities whose values the sender has computed from scratch. It shows that a fill makes progress."""
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):

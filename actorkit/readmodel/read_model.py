@@ -24,6 +24,7 @@ import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
+from actorkit._util.strain import Strain
 from actorkit.errors import ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.groups import Outages, PerPartition, home_of, partial_reads
@@ -64,6 +65,7 @@ class ReadModel:
         *,
         persistence: PersistenceSettings,
         settings: ReadModelSettings,
+        strain: Strain,
         clock: Clock,
         randomness: Randomness,
         fatal: Callable[[JournalFailed], None],
@@ -71,6 +73,7 @@ class ReadModel:
         self._store = store
         self._home = home_of(store)
         self._settings = settings
+        self._strain = strain
         self._clock = clock
         self._randomness = randomness
         self._fatal = fatal
@@ -117,6 +120,7 @@ class ReadModel:
                 alone_max=persistence.recoveries_max,
                 fatal=fatal,
                 is_serving=lambda: self._was_ready,
+                pause_s=strain.pause_s,
             ),
         )
 
@@ -151,6 +155,8 @@ class ReadModel:
             randomness=self._randomness,
             settings=self._settings,
             counters=self.counters,
+            strain=self._strain,
+            filled=lambda: sum(each.entities_filled for each in self._catching_up.all),
             views=self.tables.views,
             prefixes=tuple(table.prefix for table in self.tables),
             lacking=self.tables.lacking,
@@ -171,6 +177,7 @@ class ReadModel:
                 catching_up,
                 shards,
                 owned=self._owned,
+                strain=self._strain,
                 clock=self._clock,
             )
             self._following.append(following)

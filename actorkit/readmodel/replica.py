@@ -207,12 +207,17 @@ class Replica:
         if not self._differing and not isinstance(document, Document):
             return []
         expired: list[str] = []
-        for key, seen_s in self._deletions.items():
+        # A copy can hold all keys of another program's views for a whole deploy, and none of those is due here.
+        candidates: Collection[str] = self._differing
+        if isinstance(document, Document):
+            candidates = self._deletions
+        for key in filter(self._deletions.__contains__, candidates):
+            seen_s = self._deletions[key]
             if seen_s is None:
                 self._deletions[key] = now_s
                 if not key.startswith(self._views):
                     self._deletions[key] = now_s + others_later_s
-            elif seen_s < before_s and (isinstance(document, Document) or key in self._differing):
+            elif seen_s < before_s:
                 expired.append(key)
         for key in expired:
             self._remove(key)

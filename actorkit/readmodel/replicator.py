@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 import structlog
 
 from actorkit._util.clock import Clock, Randomness
+from actorkit._util.strain import Strain
 from actorkit.errors import JournalFailed, WireError
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import home_of, own_generation, partition_count
@@ -75,6 +76,8 @@ class Replicator:
         randomness: Randomness,
         settings: ReadModelSettings,
         counters: ReadModelCounters,
+        strain: Strain,
+        filled: Callable[[], int],
         views: int,
         prefixes: tuple[str, ...],
         lacking: Callable[[int], Collection[str]],
@@ -90,7 +93,8 @@ class Replicator:
 
         ``views`` is a hash of this program's set of views. ``in_doubt(shard)`` returns whether an entity may have an
         unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
-        ``prefixes``, ``lacking``, ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
+        ``prefixes``, ``lacking``, ``reloading`` and ``reloaded`` are passed to the ``Catalog``. ``filled()`` returns
+        ``Digest.filled``.
         """
         self.generation = home_of(store).generation
         """The generation of the journal, or of its home partition, from which the replicated values come.
@@ -98,6 +102,8 @@ class Replicator:
         It falls behind ``Store.generation`` when the journal may have lost commits.
         """
         self._tick = tick
+        self._strain = strain
+        self._filled = filled
         self._prefixes = prefixes
         self._remoting = remoting
         self._store = store
@@ -130,7 +136,7 @@ class Replicator:
             removed=lambda keys: changed(dict.fromkeys(keys, REMOVED)),
         )
         self._copying: dict[str, tuple[int, float]] = {}
-        """The peers for which hand-offs wait, each with the number of shards that it has copied, and since when."""
+        """The peers for which hand-offs wait, each with its progress and the time at which that last grew."""
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
@@ -268,6 +274,8 @@ class Replicator:
 
     def _take(self, sender: Peer, message: Any) -> None:
         if not self._is_off:
+            if isinstance(message, Digest) and message.strain:
+                self._strain.note_peer(message.strain)
             self._carry_out(self._core.take(sender.address, message, self._clock.lease_s()))
             self.freshness.check()
 
@@ -294,4 +302,6 @@ class Replicator:
         while True:
             await asyncio.sleep(self._settings.round_s)
             self._tick()
+            self._core.strain = self._strain.own_level
+            self._core.filled = self._filled()
             self._carry_out(self._core.round(self._clock.lease_s()))

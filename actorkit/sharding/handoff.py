@@ -5,6 +5,9 @@ answered. That takes one commit, and is awaited for at most ``handoff_drain_s``.
 store and notifies the next owner, which acquires it at once. At most ``handoffs_max`` shards move at a time, so that a
 node that joins or leaves does not interrupt the whole cluster.
 
+Fewer move while calls are slow. A hand-off then lasts longer, and a busy cluster has little room for the calls that
+have waited. Most transactions would also need one of the moving shards, and hold their other entities meanwhile.
+
 Each ``poll`` compares the current ownership with the current placement. So the placement may change, and a shard may be
 lost, at any step. This module does no I/O.
 """
@@ -12,16 +15,24 @@ lost, at any step. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from math import ceil, inf
+from typing import Final
 
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+
+_GENTLE_SHARE: Final = 0.02
+"""The share of all shards that a node moves at a time while calls are slow."""
+_GENTLE_MAX_S: Final = 10.0
+"""After this time the remaining shards move as usual, so that a node stops in time."""
 
 
 class Handoffs:
     """The hand-offs in progress on one node.
 
     ``quiet(shard)`` returns whether the shard's entities have no uncommitted work. ``may_go(shard)`` is polled before a
-    shard is drained, and delays the hand-off until it returns true.
+    shard is drained, and delays the hand-off until it returns true. When shards begin to move, ``prepare(shard)`` is
+    called for those that must wait their turn.
     """
 
     def __init__(
@@ -31,10 +42,16 @@ class Handoffs:
         settings: ShardingSettings,
         quiet: Callable[[Shard], bool],
         may_go: Callable[[Shard], bool] = lambda _: True,
+        prepare: Callable[[Shard], object] = lambda _: None,
+        is_strained: Callable[[], bool] = lambda: False,
     ) -> None:
         self._may_go = may_go
+        self._prepare = prepare
+        self._is_strained = is_strained
+        self._gentle_until_s = inf
+        """Infinite until shards have to wait their turn."""
         self.is_delayed = False
-        """True if ``may_go`` delayed a hand-off during the last ``poll``."""
+        """True if ``may_go`` or slow calls delayed a hand-off during the last ``poll``."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
@@ -53,14 +70,24 @@ class Handoffs:
                 del moving[shard]
         leaving = (shard for shard in self._shards if shard.epoch and shard.belongs_to and shard not in moving)
         self.is_delayed = False
+        limit = self._settings.handoffs_max
+        if now < self._gentle_until_s and self._is_strained():
+            limit = min(limit, ceil(_GENTLE_SHARE * len(self._shards)))
         for shard in leaving:
-            if len(moving) >= self._settings.handoffs_max:
+            if len(moving) >= limit:
+                self.is_delayed |= limit < self._settings.handoffs_max
+                if self._gentle_until_s == inf:
+                    self._gentle_until_s = now + _GENTLE_MAX_S
+                    for waiting in (shard, *leaving):
+                        self._prepare(waiting)
                 break
             if self._may_go(shard):
                 shard.drain()
                 moving[shard] = now + self._settings.handoff_drain_s
             else:
                 self.is_delayed = True
+        if not moving and not self.is_delayed:
+            self._gentle_until_s = inf
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
 
     def given_up(self, now: float, shards: Iterable[Shard]) -> None:

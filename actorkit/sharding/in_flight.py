@@ -19,6 +19,7 @@ is refused. Its callers gain nothing from waiting in the backlog instead, and mo
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf, sqrt
 from typing import Final
@@ -68,7 +69,9 @@ class Round:
 class InFlight:
     """The calls that this node has begun for its application, and their limit."""
 
-    def __init__(self) -> None:
+    def __init__(self, measured: Callable[[float], None] = lambda median_s: None) -> None:
+        """``measured`` gets the median time of each round's calls."""
+        self._measured = measured
         self.count = 0
         self.limit = inf
         self.is_overloaded = False
@@ -137,7 +140,9 @@ class InFlight:
         half = current.started // 2
         if len(current.took_s) > half and not current.is_open(now_s):
             self._round = None
-            self._adapt(current.in_flight, sorted(current.took_s)[half], lasted_s=now_s - current.opened_s)
+            median_s = sorted(current.took_s)[half]
+            self._measured(median_s)
+            self._adapt(current.in_flight, median_s, lasted_s=now_s - current.opened_s)
             self._was_used_up = False
             self._has_refusals = False
 

@@ -81,6 +81,8 @@ class LeaseKeeper:
         fatal: Callable[[JournalFailed], None],
         stamps: Stamps,
         may_go: Callable[[Shard], bool] = lambda _: True,
+        prepare: Callable[[Shard], object] = lambda _: None,
+        is_strained: Callable[[], bool] = lambda: False,
         keep_promises: Callable[[dict[int, int]], Awaitable[dict[int, int]]] | None = None,
     ) -> None:
         """Create the shards. Nothing is acquired until the tasks ``keep_acquiring`` and ``keep_handing_off`` run.
@@ -88,8 +90,8 @@ class LeaseKeeper:
         ``acquired(shard, unbroken, head)`` is called for each acquired shard. ``unbroken`` is true if this node has
         only raised the epoch of a shard that it already owned. ``head`` is the last position in the shard's log.
 
-        ``lost(shard)`` is called for each shard that is lost or handed off. ``quiet`` and ``may_go`` are passed to
-        ``Handoffs``.
+        ``lost(shard)`` is called for each shard that is lost or handed off. ``quiet``, ``may_go``, ``prepare`` and
+        ``is_strained`` are passed to ``Handoffs``.
 
         ``keep_promises`` is awaited with the epochs of newly acquired shards, before they are served. It completes
         their committed transactions, and returns the heads that have moved.
@@ -108,7 +110,9 @@ class LeaseKeeper:
             Shard(number, cluster.valid, partial(self._ask_store, number), self._loop.time)
             for number in range(store.shards)
         ]
-        self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
+        self._handoffs = Handoffs(
+            self.shards, settings=settings, quiet=quiet, may_go=may_go, prepare=prepare, is_strained=is_strained
+        )
         self._placed_for: tuple[dict[str, str], int] | None = None
         """The inputs of the last placement: the addresses of the members that were up, by name, and the partitions."""
         self._placed = asyncio.Event()

@@ -19,6 +19,7 @@ from actorkit._util import program
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
+from actorkit._util.strain import Strain
 from actorkit._util.tasks import Tasks
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
@@ -103,6 +104,7 @@ class Region:
         writer: Writer,
         snapshots: SnapshotWriter,
         views: Views,
+        strain: Strain,
         schemas: KnownSchemas,
         features: JournalFeatures,
         counters: Counters,
@@ -163,7 +165,9 @@ class Region:
         )
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
-        self.shedder = LoadShedder(self._loop, name=str(node), start=self._start_late, waiting_max=settings.calls_max)
+        self.shedder = LoadShedder(
+            self._loop, name=str(node), start=self._start_late, waiting_max=settings.calls_max, strain=strain
+        )
         self._coordinator = Coordinator(
             services,
             self._deadlines,
@@ -189,6 +193,8 @@ class Region:
             fatal=fatal,
             stamps=self.stamps,
             may_go=self._may_hand_off,
+            prepare=self._prepare_next_owner,
+            is_strained=lambda: strain.level > 0,
             keep_promises=self._prepare_shards,
         )
         self.shards = self.leases.shards
@@ -534,12 +540,18 @@ class Region:
     def _numbered_shard(self, number: int) -> Shard:
         return self.shards[number]
 
-    def _may_hand_off(self, shard: Shard) -> bool:
-        # The warm-up and the views come first, because the other checks start to wind the shard's work down.
-        is_warm = self._warm_ups.is_done(shard)
+    def _prepare_next_owner(self, shard: Shard) -> bool:
+        """Return True once the shard's next owner has the views, and then has loaded the large entities."""
         is_leaving = self._cluster.myself.status is Status.LEAVING
-        has_copy = is_leaving or self._views.may_hand_off(shard.number, shard.belongs_to or "")
-        if is_warm and has_copy and all(check(shard.number) for check in self._hand_off_checks):
+        if is_leaving or self._views.may_hand_off(shard.number, shard.belongs_to or ""):
+            return self._warm_ups.is_done(shard)
+        # Large views take minutes. States that were loaded before them would be far behind, or have expired.
+        self._warm_ups.postpone(shard)
+        return False
+
+    def _may_hand_off(self, shard: Shard) -> bool:
+        # The next owner comes first, because the other checks start to wind the shard's work down.
+        if self._prepare_next_owner(shard) and all(check(shard.number) for check in self._hand_off_checks):
             return self._holds.wind_down(shard.number)
         self._holds.end_wind_down(shard.number)
         return False

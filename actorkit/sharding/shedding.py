@@ -26,6 +26,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.sockets import unread_s
+from actorkit._util.strain import Strain
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.sharding.backlog import DEADLINE_SETTING, HOPELESS_SHARE, Backlog
@@ -51,7 +52,13 @@ class LoadShedder:
     """Paces the new calls and requests of one node."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, *, name: str, start: Callable[[Call[Any]], None], waiting_max: int
+        self,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        name: str,
+        start: Callable[[Call[Any]], None],
+        waiting_max: int,
+        strain: Strain,
     ) -> None:
         """``start`` routes a call that has waited. ``waiting_max`` limits each kind of work that waits."""
         self._loop = loop
@@ -65,7 +72,7 @@ class LoadShedder:
         self._remote_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._own_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._requests: Backlog[asyncio.Future[bool]] = Backlog(start=_start_request, refuse=_refuse_request)
-        self._in_flight = InFlight()
+        self._in_flight = InFlight(strain.note_calls)
         self._limited: list[Backlog[Any]] = []
         """The backlogs for which the limit on calls in flight is tighter than the present slot's quota."""
         self._pace: Pace | None = None

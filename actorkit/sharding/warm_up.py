@@ -104,6 +104,10 @@ class WarmUps:
             self._remoting.send(address, WarmUp(shard.number, {each.stream: each.size_bytes for each in largest}))
         return request.is_over
 
+    def postpone(self, shard: Shard) -> None:
+        """Keep the time limit from running, because the hand-off waits for something else first."""
+        self._requests.pop(shard.number, None)
+
     def _request_for(self, shard: Shard) -> _Request:
         request = self._requests.get(shard.number)
         if request is None or request.tenure != shard.tenure:

@@ -14,6 +14,7 @@ from typing import Any, cast
 import msgspec
 
 from actorkit._util.clock import SystemClock, SystemRandomness
+from actorkit._util.strain import Strain
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence import published
@@ -116,6 +117,7 @@ class Node:
             cast(Store, _Records(owners)),
             persistence=PersistenceSettings(),
             settings=settings,
+            strain=Strain(SystemClock().lease_s),
             clock=SystemClock(),
             randomness=SystemRandomness(),
             fatal=_raise,

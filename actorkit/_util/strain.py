@@ -1,0 +1,89 @@
+"""How close the cluster is to overload, so that work for which no call waits can give way before calls fail.
+
+A deploy brings much work of that kind: shards move, and changed code replays views and large snapshots. Load shedding
+alone would let all of it go first, and refuse calls instead.
+
+The measure is the time that calls take. It shows a busy loop, busy peers and a busy database alike. Work that gives way
+takes at most four times as long, so it also ends if calls are slow for another reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+_CALM_S: Final = 0.05
+_STRAINED_S: Final = 0.5
+"""Load shedding begins to limit calls when half of them take a little longer than this."""
+_FADES_IN_S: Final = 3.0
+_PAUSE_PER_WORK: Final = 3.0
+_PAUSE_MAX_S: Final = 5.0
+
+
+class Strain:
+    """A level from 0 to 1. It rises with each report of slow calls, and fades by itself."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._own_until_s = -inf
+        self._peers_until_s = -inf
+
+    def note_calls(self, median_s: float) -> None:
+        """Record how long this node's recent calls have taken."""
+        level = (median_s - _CALM_S) / (_STRAINED_S - _CALM_S)
+        self._own_until_s = max(self._own_until_s, self._fades_at_s(level))
+
+    def note_peer(self, own_level: float) -> None:
+        """Record the ``own_level`` of another node."""
+        self._peers_until_s = max(self._peers_until_s, self._fades_at_s(own_level))
+
+    def _fades_at_s(self, level: float) -> float:
+        return self._now_s() + min(level, 1.0) * _FADES_IN_S
+
+    @property
+    def own_level(self) -> float:
+        return max(self._own_until_s - self._now_s(), 0.0) / _FADES_IN_S
+
+    @property
+    def level(self) -> float:
+        """The level of the most strained node."""
+        return max(self.own_level, (self._peers_until_s - self._now_s()) / _FADES_IN_S)
+
+    def pause_s(self, worked_s: float) -> float:
+        """Return the pause after a piece of work that has lasted ``worked_s``."""
+        return min(self.level * _PAUSE_PER_WORK * worked_s, _PAUSE_MAX_S)
+
+    @contextmanager
+    def giving_way(self) -> Generator[None]:
+        """Make ``end_slice`` pause within the block."""
+        before = _work.get()
+        _work.set(_Work(self, asyncio.get_running_loop().time()))
+        try:
+            yield
+        finally:
+            _work.set(before)
+
+
+@dataclass
+class _Work:
+    strain: Strain
+    slice_began_s: float
+
+
+_work: Final[ContextVar[_Work | None]] = ContextVar("actorkit.giving_way", default=None)
+
+
+async def end_slice() -> None:
+    """Let other work run between two slices of a long job: for one turn, or for longer within ``giving_way``."""
+    work = _work.get()
+    if work is None:
+        await asyncio.sleep(0)
+        return
+    loop = asyncio.get_running_loop()
+    await asyncio.sleep(work.strain.pause_s(loop.time() - work.slice_began_s))
+    work.slice_began_s = loop.time()
