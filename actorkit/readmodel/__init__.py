@@ -28,6 +28,7 @@ Recovery:
 - ``catching_up``: decides what a shard's new owner must read from the journal.
 - ``following``: has it read the views that another node's program lacks. ``followed_states`` is its cache.
 - ``missing``: the values that cannot be computed or decoded.
+- ``audit``: reports a view that holds values which this node would not compute.
 - ``journal_reader``: replays entities to compute their published values.
 
 Presence, whose entries are never stored:

@@ -32,6 +32,7 @@ from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.readmodel.audit import Audit
 from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.followed_states import FollowedStates
@@ -94,6 +95,7 @@ class ReadModel:
         self._awaiting_copy: set[int] = set()
         """The acquired shards whose document has not begun, because a peer may still send the previous one."""
         self._missing = Missing(self.tables, store.shards)
+        self.audit = Audit(store, self.tables, lambda shard: self.replicator.catalog.replica(shard))
         self._outages = Outages(store)
         self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
         self._lacked_partition = False
@@ -182,6 +184,8 @@ class ReadModel:
             )
             self._following.append(following)
             self._tasks.begin_endless(following.run())
+        if self._types:
+            self._tasks.begin_endless(self.audit.run(self.counters))
         self._started = True
 
     async def stop(self) -> None:
@@ -342,7 +346,7 @@ class ReadModel:
                 f"The values of {len(skipped)} entities, such as {min(map(str, skipped))}, cannot be computed or "
                 "decoded. See readmodel.stream_skipped in the log."
             )
-        return None
+        return self.audit.findings.get(prefix)
 
     @property
     def skipped(self) -> int:
@@ -383,6 +387,8 @@ class ReadModel:
                 self._begin(shard)
             payload = b"" if shown is None else shown.data
             self.replicator.published(shard, table.prefix + id, versioned(value_version, payload))
+        else:
+            self.audit.compare(shard, table, id, value_version, shown)
 
     def _take(self, values: Mapping[str, bytes]) -> None:
         for key in self.tables.take(values):
@@ -516,6 +522,7 @@ class ReadModel:
         self._catching_up.of_shard(shard).forget(shard)
         self._followed_states.clear()
         self._missing.forget(shard)
+        self.audit.findings.clear()
         for values, id in self.tables.located(keys):
             values.doubt(id)
 
@@ -536,6 +543,7 @@ class ReadModel:
             each.forget()
         self._followed_states.clear()
         self._missing.forget()
+        self.audit.findings.clear()
         self.replicator.forget()
         for table in self.tables:
             table.values.begin_reload()

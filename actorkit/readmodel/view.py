@@ -97,7 +97,8 @@ class View(Generic[V]):
         """The reason why entries may be missing from this view, or `None` if it is complete.
 
         A view is incomplete while it is filled, after a start or a database fail-over, and while a value cannot be
-        computed or decoded. A complete view may still lag; see `ActorSystem.read_model_age_s`.
+        computed or decoded. It is also incomplete if it holds a value that this node computes differently. A complete
+        view may still lag; see `ActorSystem.read_model_age_s`.
         """
         self._guards.check_loop(self._name)
         if self._values.feeds.closed:

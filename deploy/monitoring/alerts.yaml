@@ -133,7 +133,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Views on {{ $labels.instance }} lack entities."
-          description: The log events readmodel.stream_skipped and readmodel.not_read have the cause.
+          description: The log events readmodel.stream_skipped, readmodel.values_differ and readmodel.not_read have the cause.
 
   - name: actorkit-commands
     rules:
