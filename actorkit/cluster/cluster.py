@@ -101,6 +101,8 @@ class Cluster:
         self._departed: dict[str, None] = {}
         """The ended incarnations of this node that still have to be removed from the store."""
         self._members: tuple[Member, ...] = ()
+        self._protocols_seen_s: dict[int, float] = {}
+        """For each protocol version, the last change of members before which one of them had it."""
         self._owner: ShardOwner
         self._subscribers: dict[Callable[[], None], None] = {}
         self._wake = asyncio.Event()
@@ -419,8 +421,15 @@ class Cluster:
             if address and address != self._remoting.address:
                 self._remoting.send(address, MembersChanged(), urgent=True)
 
+    def without_older_s(self, protocol: int) -> float:
+        """Return how long ago this node saw the last member with an older protocol go; infinity if never. Internal."""
+        times_s = [seen_s for version, seen_s in self._protocols_seen_s.items() if version < protocol]
+        return self._clock.lease_s() - max(times_s, default=float("-inf"))
+
     def _notify_subscribers(self) -> None:
         before = self._members
+        for member in before:
+            self._protocols_seen_s[member.protocol] = self._clock.lease_s()
         self._members = self._membership.members
         self._changed.set()
         self._wake.set()

@@ -43,6 +43,13 @@ async def choose_key(stream: str, with_quotes: str, without_quotes: str, system:
     A retry needs the form of its first attempt. A new key needs the form that every node would choose for its retry.
     """
     cluster = system.clustering.cluster
+    if all(member.protocol >= Since.UNQUOTED_KEYS for member in cluster.members):
+        # A first attempt with the quotes may still be running, and would not be found. The other nodes have a lease's
+        # time to notice that the last old one has left, and their calls then have a deadline's.
+        running_s = cluster.settings.lease_s + system.region.services.settings.deadline_default_s
+        wait_s = running_s - cluster.without_older_s(Since.UNQUOTED_KEYS)
+        if wait_s > 0:
+            await asyncio.sleep(wait_s)
     try:
         async with asyncio.timeout(_LOOK_UP_MAX_S):
             if len(cluster.members) == 1:
