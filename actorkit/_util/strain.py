@@ -25,6 +25,11 @@ _PAUSE_PER_WORK: Final = 3.0
 _PAUSE_MAX_S: Final = 5.0
 
 
+def pause_at(level: float, worked_s: float) -> float:
+    """Return the pause after a piece of work. A low level hardly slows the work."""
+    return min(level**2 * _PAUSE_PER_WORK * worked_s, _PAUSE_MAX_S)
+
+
 class Strain:
     """A level from 0 to 1. It rises with each report of slow calls, and fades by itself."""
 
@@ -56,7 +61,7 @@ class Strain:
 
     def pause_s(self, worked_s: float) -> float:
         """Return the pause after a piece of work that has lasted ``worked_s``."""
-        return min(self.level * _PAUSE_PER_WORK * worked_s, _PAUSE_MAX_S)
+        return pause_at(self.level, worked_s)
 
     @contextmanager
     def giving_way(self) -> Generator[None]:

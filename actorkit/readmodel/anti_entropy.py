@@ -27,6 +27,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from actorkit._util.clock import Randomness
+from actorkit._util.strain import pause_at
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.catalog import Catalog, Voucher
 from actorkit.readmodel.documents import NOTHING, Update, Version
@@ -40,6 +41,8 @@ _DIGEST_SHARDS: Final = 8_192
 _PUSH_WAIT_S: Final = 2.0
 _LATE_S: Final = 1.0
 """How much older than usual the views may get before a node asks for digests of all shards."""
+_STRAINED_CHECK_S: Final = 2.0
+_BULK_PAUSE_MAX_S: Final = 1.0
 _ASK_AGAIN_S: Final = 0.1
 _ASK_AGAIN_MAX_S: Final = 1.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
@@ -114,6 +117,10 @@ class _PeerProgress:
         """The version that the peer was sent of each shard since its last flush. It may be ahead of that flush."""
         self.bulk: dict[int, None] = {}
         """The shards that the peer has requested in full. They wait, so that its other shards stay fresh."""
+        self.bulk_sent_s: float | None = None
+        """When the whole documents were sent that the peer has yet to acknowledge."""
+        self.bulk_from_s = float("-inf")
+        """While this node's calls are slow, further whole documents wait until this time."""
         self.number = 0
         """The number of the ``Updates`` message that the peer has not acknowledged yet, or 0 if there is none."""
         self.sent_s = 0.0
@@ -243,7 +250,11 @@ class AntiEntropy:
         ready = [each for each, peer in self._peers.items() if peer.asked_s is None or peer.asked_s < since_s]
         ready.sort(key=lambda each: (self._peers[each].last_asked_s, self._rng.uniform()))
         wants_all = bool(ready) and self._is_late(now_s)
-        return [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
+        effects = [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
+        for address, peer in self._peers.items():
+            if peer.bulk:
+                effects += self._send_to(address, peer, now_s)
+        return effects
 
     def _is_late(self, now_s: float) -> bool:
         """Return whether some shard's owner has not confirmed it for longer than one turn of all peers explains."""
@@ -251,7 +262,8 @@ class AntiEntropy:
             return False
         turn_s = self._settings.round_s * len(self._peers) / max(1, self._settings.round_peers)
         left_s = turn_s + _LATE_S - self._catalog.oldest_document_s(now_s)
-        self._check_age_s = now_s + left_s
+        # Busy nodes are late too, and long lists in every round would make them busier.
+        self._check_age_s = now_s + max(left_s, self.strain * _STRAINED_CHECK_S)
         return left_s < 0
 
     def _ask(self, address: str, now_s: float, *, wants_all: bool = True) -> Effect:
@@ -293,7 +305,10 @@ class AntiEntropy:
         size_max = self._settings.batch_bytes
         peer.begin += size_max
         if peer.begin >= len(peer.outgoing):
-            peer.outgoing = self._missing(address, peer, size_max)
+            if peer.bulk_sent_s is not None:
+                peer.bulk_from_s = now_s + min(pause_at(self.strain, now_s - peer.bulk_sent_s), _BULK_PAUSE_MAX_S)
+                peer.bulk_sent_s = None
+            peer.outgoing = self._missing(address, peer, size_max, now_s)
             peer.begin = 0
             if not peer.outgoing:
                 return []
@@ -305,7 +320,7 @@ class AntiEntropy:
         more = end < len(peer.outgoing)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
-    def _missing(self, address: str, peer: _PeerProgress, size_max: int) -> bytes:
+    def _missing(self, address: str, peer: _PeerProgress, size_max: int, now_s: float) -> bytes:
         """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
 
         The last update may exceed that size. Whole documents get the room that changes leave, but at least one turn.
@@ -327,7 +342,8 @@ class AntiEntropy:
             shard = next(iter(peer.pending))
             size += add(shard, peer.pending.pop(shard))
         size = min(size, size_max - 1)  # Leaves room for one whole document.
-        while peer.bulk and size < size_max:
+        while peer.bulk and size < size_max and now_s >= peer.bulk_from_s:
+            peer.bulk_sent_s = now_s
             shard = next(iter(peer.bulk))
             del peer.bulk[shard]
             size += add(shard, NOTHING)

@@ -77,6 +77,15 @@ class Backlog(Generic[T]):
         return self._overloaded_within_s > 0
 
     @property
+    def wait_s(self) -> float:
+        """How long the oldest item has waited, without stalls. It is infinite while items are refused instead."""
+        if self.is_overloaded:
+            return inf
+        if not self._waiting:
+            return 0.0
+        return self._busy_s - self._waiting[0].entered_s
+
+    @property
     def lacks_quota(self) -> bool:
         """True if items wait because the quota is used up, and not because earlier ones are still to be refused."""
         return bool(self._waiting) and not self._is_refusing

@@ -23,8 +23,6 @@ from actorkit.sharding.shard import Shard
 
 _GENTLE_SHARE: Final = 0.02
 """The share of all shards that a node moves at a time while calls are slow."""
-_GENTLE_MAX_S: Final = 10.0
-"""After this time the remaining shards move as usual, so that a node stops in time."""
 
 
 class Handoffs:
@@ -51,7 +49,7 @@ class Handoffs:
         self._gentle_until_s = inf
         """Infinite until shards have to wait their turn."""
         self.is_delayed = False
-        """True if ``may_go`` or slow calls delayed a hand-off during the last ``poll``."""
+        """True if ``may_go`` delayed a hand-off during the last ``poll``."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
@@ -75,9 +73,9 @@ class Handoffs:
             limit = min(limit, ceil(_GENTLE_SHARE * len(self._shards)))
         for shard in leaving:
             if len(moving) >= limit:
-                self.is_delayed |= limit < self._settings.handoffs_max
                 if self._gentle_until_s == inf:
-                    self._gentle_until_s = now + _GENTLE_MAX_S
+                    # A leaving node needs the other half for the remaining shards.
+                    self._gentle_until_s = now + self._settings.drain_timeout_s / 2
                     for waiting in (shard, *leaving):
                         self._prepare(waiting)
                 break

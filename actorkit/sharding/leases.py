@@ -58,7 +58,10 @@ _SHARDS_PER_TURN: Final = 16
 _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DELAYED_POLL_S: Final = 0.025
-"""The same while no shard is paused. A delay can last for a minute, and each poll checks every shard that must go."""
+"""The same while no shard is paused. Each poll checks every shard that must go."""
+_LONG_DELAY_S: Final = 5.0
+_LONG_DELAY_POLL_S: Final = 0.2
+"""The same once no shard has moved for ``_LONG_DELAY_S``, as while the next owner loads large views."""
 _DOUBTFUL_S: Final = 30.0
 """How long a failed or timed-out request is assumed to remain in doubt. The store may still carry it out meanwhile."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -383,6 +386,7 @@ class LeaseKeeper:
 
     async def keep_handing_off(self) -> None:
         """Run forever, and give up the shards that ``Handoffs.poll`` returns, with one request to each partition."""
+        moved_s = self._loop.time()
         try:
             async with asyncio.TaskGroup() as releases:
                 while True:
@@ -401,10 +405,14 @@ class LeaseKeeper:
                         continue
                     if self._handoffs.moving:
                         await asyncio.sleep(_POLL_S)
-                    elif self._handoffs.is_delayed:
+                        moved_s = self._loop.time()
+                    elif not self._handoffs.is_delayed:
+                        await self._placed.wait()
+                        moved_s = self._loop.time()
+                    elif self._loop.time() < moved_s + _LONG_DELAY_S:
                         await asyncio.sleep(_DELAYED_POLL_S)
                     else:
-                        await self._placed.wait()
+                        await asyncio.sleep(_LONG_DELAY_POLL_S)
         finally:
             # No later poll would end the delay, and the node's stop would wait for ever.
             self._handoffs.is_delayed = False

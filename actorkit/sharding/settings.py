@@ -33,7 +33,8 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
 
     handoffs_max: int = 32
     """The maximum number of shards that a node hands off concurrently. With a higher value a node leaves sooner, and
-    more shards are without an owner at once. A hand-off takes about two commits.
+    more shards are without an owner at once. A hand-off takes about two commits. While calls are slow, a node moves at
+    most 2 % of all shards at a time, for up to half of `drain_timeout_s`.
     """
 
     handoff_warm_up_s: float = 20.0

@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from actorkit import SystemSettings
+from actorkit.readmodel import journal_reader, replicator
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.readmodel import shop
@@ -291,3 +292,26 @@ async def test_readers_with_write_tokens_do_not_delay_the_shards_of_a_joining_no
     await on(first, read_until_ready())
     assert joining.system.ready is None
     assert shown(joining) == dict.fromkeys(IDS, 1)
+
+
+@pytest.mark.verifies("P8")
+async def test_a_node_that_computes_a_view_for_long_gets_shards_and_is_ready_only_when_it_has_caught_up(
+    simulated_cluster, monkeypatch
+):
+    cluster = await stocked(simulated_cluster, 2)
+    await stop(cluster, "node-2")
+    read_together = JournalReader.read_together
+
+    async def slow(self, streams):
+        await asyncio.sleep(0.4 * len(streams))
+        return await read_together(self, streams)
+
+    monkeypatch.setattr(JournalReader, "read_together", slow)
+    monkeypatch.setattr(journal_reader, "_STREAMS_AT_ONCE", 2)
+    monkeypatch.setattr(replicator, "_HAND_OFF_DELAY_MAX_S", 5)
+    node = await start(cluster, "node-2", ItemInWords)
+    await every(lambda: node.system.read_model.not_ready is None, 0.01)
+    assert not node.system.region.served_shards
+    assert node.system.read_model_age_s < 1
+    await settled(cluster)
+    assert shown(node, ItemInWords.units) == dict.fromkeys(IDS, "1 units")

@@ -185,3 +185,17 @@ def check_random_handoffs(seed: int) -> None:
     for shard in bench.shards:
         assert not shard.draining
         assert (shard.ready or shard.wanted) == shard.belongs_here
+
+
+def test_few_shards_move_while_calls_are_slow_until_half_of_the_time_for_a_leave_is_over():
+    shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(100)]
+    for shard in shards:
+        shard.acquired(1)
+        shard.belongs_to = "x"
+    settings = ShardingSettings()
+    prepared = []
+    handoffs = Handoffs(shards, settings=settings, quiet=bool, prepare=prepared.append, is_strained=lambda: True)
+    assert handoffs.poll(0) == shards[:2]
+    assert handoffs.poll(0.49 * settings.drain_timeout_s) == shards[:2]
+    assert prepared == shards[2:]
+    assert handoffs.poll(0.51 * settings.drain_timeout_s) == shards[: settings.handoffs_max]

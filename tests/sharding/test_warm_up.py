@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from actorkit import SystemSettings
 from actorkit.cluster import ClusterSettings
+from actorkit.persistence import warm_states
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.remoting.handshake import Since
 from actorkit.sharding.settings import ShardingSettings
@@ -173,3 +174,22 @@ def test_calls_hardly_wait_if_the_next_owner_leaves_too():
     outcomes = run(story, nodes=3, settings=SETTINGS)
     assert set(names(outcomes)) == {"answered"}
     assert max(each.took_s for each in outcomes) < RECOVERY_S / 2
+
+
+def test_the_warm_up_of_a_joining_node_begins_when_it_has_its_views(monkeypatch):
+    async def story(world):
+        staying, joining = world.nodes
+        id = await fill(world, joining)
+        joining.leave()
+        while joining.process.alive:
+            await asyncio.sleep(0.05)
+        await on(world, staying, lambda system: system.get(Diary, id).count())
+        monkeypatch.setattr(warm_states, "_KEPT_S", 2)
+        copied_s = world.loop.now_s + 8
+        monkeypatch.setattr(staying.system.read_model, "may_hand_off", lambda *_: world.loop.now_s > copied_s)
+        joining.start()
+        outcomes = await offer(world, staying, lambda system, _: system.get(Diary, id).note(), rate=5, seconds=16)
+        assert await on(world, joining, lambda system: asyncio.sleep(0, system.owner_of(Diary, id) == system.node))
+        assert max(each.took_s for each in outcomes) < RECOVERY_S / 3
+
+    run(story, nodes=2, settings=replace(SETTINGS, sharding=ShardingSettings(handoff_warm_up_s=6)))

@@ -1,0 +1,55 @@
+"""Work for which no call waits gives way while the cluster's calls are slow."""
+
+import asyncio
+
+import pytest
+
+from actorkit._util.strain import Strain
+from tests.sharding.slow_world import EVENT_S, PEAK, Diary, Quote, ids_owned_by, offer, on, run
+from tests.sharding.test_warm_up import EVENTS, SETTINGS, fill
+
+pytestmark = pytest.mark.thorough
+
+
+def test_the_pause_follows_the_slowest_node_and_fades():
+    now_s = 0.0
+    strain = Strain(lambda: now_s)
+    strain.note_calls(0.01)
+    assert strain.pause_s(1.0) == 0
+    strain.note_peer(1.0)
+    assert strain.pause_s(1.0) == 3
+    assert strain.own_level == 0, "a peer's level must not come back to that peer"
+    strain.note_calls(60.0)
+    assert strain.own_level == 1
+    now_s = 3.0
+    assert strain.pause_s(1.0) == 0
+
+
+def rebuild_beside(rate):
+    """Return how long an idle node takes for a large snapshot, while its peer gets calls at this rate."""
+
+    async def story(world):
+        idle, busy = world.nodes
+        id = await fill(world, idle)
+        (quote,) = await ids_owned_by(world, busy, Quote, 1)
+
+        async def rebuild(system):
+            await asyncio.sleep(4)
+            (entity,) = [each for each in system.region.memory.here.values() if each.pid.type == Diary.entity_type.name]
+            assert entity.pid.id == id
+            began_s = world.loop.now_s
+            entity.rebuild_snapshot(EVENTS)
+            while not system.region.services.snapshots.saved:
+                await asyncio.sleep(0.05)
+            return world.loop.now_s - began_s
+
+        load = offer(world, busy, lambda system, _: system.get(Quote, quote).price(), rate=rate, seconds=12)
+        took_s, _ = await asyncio.gather(on(world, idle, rebuild), load)
+        return took_s
+
+    return run(story, nodes=2, settings=SETTINGS)
+
+
+def test_a_large_snapshot_is_rebuilt_more_slowly_while_a_peer_is_overloaded():
+    assert rebuild_beside(0.1 * PEAK) < 1.2 * EVENTS * EVENT_S
+    assert 1.5 * EVENTS * EVENT_S < rebuild_beside(3 * PEAK) < 4.5 * EVENTS * EVENT_S
