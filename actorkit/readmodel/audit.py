@@ -35,7 +35,7 @@ _KEYS_MAX: Final = 2_000
 """The number of keys after which a sample looks at no further shard."""
 
 
-class Audit:
+class ViewAudit:
     """Compares the values that a node holds with those that it computes."""
 
     def __init__(self, store: Store, tables: Tables, replica: Callable[[int], Replica]) -> None:

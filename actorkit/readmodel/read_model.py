@@ -32,7 +32,7 @@ from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.readmodel.audit import Audit
+from actorkit.readmodel.audit import ViewAudit
 from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.followed_states import FollowedStates
@@ -95,7 +95,7 @@ class ReadModel:
         self._awaiting_copy: set[int] = set()
         """The acquired shards whose document has not begun, because a peer may still send the previous one."""
         self._missing = Missing(self.tables, store.shards)
-        self.audit = Audit(store, self.tables, lambda shard: self.replicator.catalog.replica(shard))
+        self.audit = ViewAudit(store, self.tables, lambda shard: self.replicator.catalog.replica(shard))
         self._outages = Outages(store)
         self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
         self._lacked_partition = False

@@ -5,7 +5,9 @@ from collections import Counter
 from dataclasses import dataclass
 
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, query
+from actorkit.cluster import ClusterSettings
 from actorkit.errors import CallError
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, StoreSettings, World, spend_cpu
 
 COMMAND_S = 0.01
@@ -99,6 +101,22 @@ async def ids_owned_by(world, owner, cls, count):
         return [str(n) for n in range(50 * count) if system.owner_of(cls, str(n)) == system.node][:count]
 
     return await on(world, owner, find)
+
+
+EVENTS = 3_000
+RECOVERY_S = EVENTS * EVENT_S
+# No snapshot is usable, as after a release that changes an @applies method.
+WITHOUT_SNAPSHOTS = SystemSettings(
+    cluster=ClusterSettings(lease_s=30),
+    persistence=PersistenceSettings(snapshot_every_events=0, recovery_page_events=100, deadline_default_s=30),
+)
+
+
+async def fill(world, owner):
+    (id,) = await ids_owned_by(world, owner, Diary, 1)
+    for _ in range(EVENTS // 500):
+        await on(world, owner, lambda system: system.get(Diary, id).note(500))
+    return id
 
 
 @dataclass

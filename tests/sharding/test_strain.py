@@ -5,8 +5,19 @@ import asyncio
 import pytest
 
 from actorkit._util.strain import Strain
-from tests.sharding.slow_world import EVENT_S, PEAK, Diary, Quote, ids_owned_by, offer, on, run
-from tests.sharding.test_warm_up import EVENTS, SETTINGS, fill
+from tests.sharding.slow_world import (
+    EVENT_S,
+    EVENTS,
+    PEAK,
+    WITHOUT_SNAPSHOTS,
+    Diary,
+    Quote,
+    fill,
+    ids_owned_by,
+    offer,
+    on,
+    run,
+)
 
 pytestmark = pytest.mark.thorough
 
@@ -47,7 +58,7 @@ def rebuild_beside(rate):
         took_s, _ = await asyncio.gather(on(world, idle, rebuild), load)
         return took_s
 
-    return run(story, nodes=2, settings=SETTINGS)
+    return run(story, nodes=2, settings=WITHOUT_SNAPSHOTS)
 
 
 def test_a_large_snapshot_is_rebuilt_more_slowly_while_a_peer_is_overloaded():

@@ -8,27 +8,21 @@ from msgspec.structs import replace
 from actorkit import SystemSettings
 from actorkit.cluster import ClusterSettings
 from actorkit.persistence import warm_states
-from actorkit.persistence.settings import PersistenceSettings
 from actorkit.remoting.handshake import Since
 from actorkit.sharding.settings import ShardingSettings
-from tests.sharding.slow_world import EVENT_S, Diary, ids_owned_by, names, offer, on, run
-
-pytestmark = pytest.mark.thorough
-
-EVENTS = 3_000
-RECOVERY_S = EVENTS * EVENT_S
-# No snapshot is usable, as after a release that changes an @applies method.
-SETTINGS = SystemSettings(
-    cluster=ClusterSettings(lease_s=30),
-    persistence=PersistenceSettings(snapshot_every_events=0, recovery_page_events=100, deadline_default_s=30),
+from tests.sharding.slow_world import (
+    EVENTS,
+    RECOVERY_S,
+    WITHOUT_SNAPSHOTS,
+    Diary,
+    fill,
+    names,
+    offer,
+    on,
+    run,
 )
 
-
-async def fill(world, owner):
-    (id,) = await ids_owned_by(world, owner, Diary, 1)
-    for _ in range(EVENTS // 500):
-        await on(world, owner, lambda system: system.get(Diary, id).note(500))
-    return id
+pytestmark = pytest.mark.thorough
 
 
 def leave_under_load(**sharding):
@@ -50,7 +44,7 @@ def leave_under_load(**sharding):
         assert staying.system.counters.events_replayed <= EVENTS + len(outcomes)
         return max(each.took_s for each in outcomes), left_s
 
-    return run(story, nodes=2, settings=replace(SETTINGS, sharding=ShardingSettings(**sharding)))
+    return run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=ShardingSettings(**sharding)))
 
 
 @pytest.mark.verifies("P8")
@@ -93,7 +87,7 @@ def test_a_leave_ends_soon_if_the_next_owner_dies_during_the_warm_up():
         assert world.loop.now_s - began_s < 15
         return await on(world, last, lambda system: system.get(Diary, id).count())
 
-    assert run(story, nodes=3, settings=replace(SETTINGS, cluster=ClusterSettings())) == EVENTS
+    assert run(story, nodes=3, settings=replace(WITHOUT_SNAPSHOTS, cluster=ClusterSettings())) == EVENTS
 
 
 def warm_states_of(system):
@@ -171,7 +165,7 @@ def test_calls_hardly_wait_if_the_next_owner_leaves_too():
         assert not warming.process.alive
         return outcomes
 
-    outcomes = run(story, nodes=3, settings=SETTINGS)
+    outcomes = run(story, nodes=3, settings=WITHOUT_SNAPSHOTS)
     assert set(names(outcomes)) == {"answered"}
     assert max(each.took_s for each in outcomes) < RECOVERY_S / 2
 
@@ -192,4 +186,4 @@ def test_the_warm_up_of_a_joining_node_begins_when_it_has_its_views(monkeypatch)
         assert await on(world, joining, lambda system: asyncio.sleep(0, system.owner_of(Diary, id) == system.node))
         assert max(each.took_s for each in outcomes) < RECOVERY_S / 3
 
-    run(story, nodes=2, settings=replace(SETTINGS, sharding=ShardingSettings(handoff_warm_up_s=6)))
+    run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=ShardingSettings(handoff_warm_up_s=6)))
