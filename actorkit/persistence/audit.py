@@ -11,7 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, compress, islice, repeat
-from operator import contains
+from operator import contains, ne
 from typing import Any, Final, NamedTuple
 
 from actorkit.serialization import plain
@@ -41,20 +41,24 @@ class Audit:
     def __init__(self, state: Any, turn: int) -> None:
         """``turn`` counts the earlier audits of this state."""
         self._columns: list[_Column] = []
-        pending = deque([(0, "", [state], turn)])
+        # Each field name leads into an object once. Otherwise a child's link to its parent would repeat the tree.
+        seen: defaultdict[str, set[int]] = defaultdict(set)
+        pending = deque([(0, "", [state], turn, seen[""])])
         while pending and len(self._columns) < _COLUMNS_MAX:
-            outer, path, values, turn = pending.popleft()
+            outer, path, values, turn, visited = pending.popleft()
             classes: Iterable[Any] = dict.fromkeys(map(type, values))
             for cls in classes:
                 if plain.is_atom(cls):
                     continue
-                is_holder = [type(each) is cls for each in values]
+                is_holder = [type(each) is cls and id(each) not in visited for each in values]
                 holders = [*compress(values, is_holder)]
+                if plain.has_identity(cls):
+                    visited.update(map(id, holders))
                 for pattern, read, inner_turn in _readers(cls, holders, turn):
                     inner = [*read(holders)]
                     inner_path = plain.path_of(pattern, path)
                     self._columns.append(_Column(inner_path, outer, is_holder, read, _atoms(inner)))
-                    pending.append((len(self._columns), inner_path, inner, inner_turn))
+                    pending.append((len(self._columns), inner_path, inner, inner_turn, seen[pattern]))
 
     def find_change(self, replayed: Any) -> str | None:
         """Return the path of a value that is different in a replay of the same version, or ``None``."""
@@ -107,7 +111,13 @@ def _window(start: int, collections: Iterable[Iterable[Any]]) -> list[Any]:
 
 def _are_values(keys: list[Any]) -> bool:
     """Return whether these keys find their counterparts in another state."""
-    return not any(plain.has_identity(group.cls) for group in plain.Walk(tuple(keys), 10 * _WINDOW).groups)
+    for group in plain.Walk(tuple(keys), 10 * _WINDOW).groups:
+        if plain.has_identity(group.cls):
+            return False
+        # NaN equals no other NaN.
+        if any(any(map(ne, held, held)) for held in group.held.values()):
+            return False
+    return True
 
 
 def _item(mapping: Any, key: Any) -> Any:

@@ -137,6 +137,27 @@ def test_an_audit_tells_a_changed_field_from_an_equal_one(draw):
         assert name in Audit(changed, 0).find_change(decoded)
 
 
+def test_an_audit_does_not_circle_between_parents_and_children():
+    node = msgspec.defstruct("Node", ["parent", "children", "size"])
+
+    def tree(size):
+        root = node(None, [], 0)
+        root.children += [node(root, [], size) for _ in range(3)]
+        return root
+
+    audit = Audit(tree(1), 0)
+    assert len(audit._columns) < 20
+    assert audit.find_change(tree(1)) is None
+    assert audit.find_change(tree(2)) == "children[...].size"
+
+
+def test_an_audit_accepts_nan_in_a_key():
+    def histograms():
+        return [{float("nan"): 1}, {("price", float("nan"))}]
+
+    assert Audit(histograms(), 0).find_change(histograms()) is None
+
+
 async def first_snapshot(nodes, module):
     journal = await follow(nodes, module, ["command"] * 2, random.Random(1))
     [snapshot] = await journal.load_snapshots("drawn/a")
