@@ -20,7 +20,7 @@ from typing import Any, Final
 from zlib import crc32
 
 import msgspec
-from msgspec import Raw
+from msgspec import Raw, inspect
 
 from actorkit.logs import get_logger
 from actorkit.serialization import zones
@@ -35,12 +35,15 @@ from actorkit.serialization.marks import (
     PREFIX,
     VERSION,
     VERSIONS,
+    decode_mark,
+    encode_mark,
     joined_map,
     split_map,
+    unmarked,
 )
 from actorkit.serialization.metadata import constant_defaults
 from actorkit.serialization.model_types import is_field_info, is_model, storable
-from actorkit.serialization.models import CLASS_KEY, dumped, layout_of, parts_of_type, type_info
+from actorkit.serialization.models import CLASS_KEY, all_parts, dumped, layout_of, parts_of_type, type_info
 from actorkit.serialization.schemas import Record, SchemaBuilder, Shape, Type, joined
 from actorkit.serialization.values import find_alteration
 
@@ -139,7 +142,7 @@ class Exchange:
         """Name the fields that a value may omit."""
         if not self.omitted:
             return data
-        return _encode(_OneMark(self, {OMITTED: self.omitted}).value(self.type, Raw(data), ""))
+        return _encode(_OneMark(self, {OMITTED: encode_mark(self.omitted)}).value(self.type, Raw(data), ""))
 
     def check_names(self, data: bytes, rewritten: bytes = b"") -> bool:
         """Raise ``OtherRelease`` if a default might replace a renamed field of a converted value.
@@ -202,8 +205,16 @@ class ExchangedEncoding(Encoding):
         return value
 
 
+def hide_marks(declared: Any, plain: Encoding) -> None:
+    """Keep marks out of the dicts that ``plain`` decodes. The writer may have declared a record in their place."""
+    if any(isinstance(part, inspect.DictType | inspect.AnyType) for part in all_parts(storable(declared))):
+        decode = plain.decode
+        plain.decode = lambda data: decode(unmarked(bytes(data)))
+
+
 def exchanged(declared: Any, plain: Encoding) -> Encoding:
-    """Return the encoding for values of this type that other releases read. Only records need more than ``plain``."""
+    """Return the encoding for values of this type that other releases read. It takes over ``plain``."""
+    hide_marks(declared, plain)
     if has_records(declared):
         return ExchangedEncoding(declared, plain)
     return plain
@@ -361,7 +372,7 @@ class _Marking(_Walk):
     def value(self, type: Type, data: Raw, path: str) -> Any:
         exchange = self._exchange
         if exchange.can_list_versions and not self._downcasts and _is_long_collection(type, data):
-            return _OneMark(exchange, {VERSIONS: exchange.versions}).value(type, data, path)
+            return _OneMark(exchange, {VERSIONS: encode_mark(exchange.versions)}).value(type, data, path)
         return super().value(type, data, path)
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
@@ -370,8 +381,8 @@ class _Marking(_Walk):
             return super()._record(number, members, path)
         if can_carry_version(self._exchange.schema[number]):
             if self._downcasts and cls.event_downcaster is not None:
-                members[DOWNCAST] = _downcast(cls, _encode(members))
-            members[VERSION] = cls.event_version
+                members[DOWNCAST] = encode_mark(_downcast(cls, _encode(members)))
+            members[VERSION] = encode_mark(cls.event_version)
         return members
 
 
@@ -401,7 +412,7 @@ class _Versions(_Walk):
         if VERSIONS not in members:
             return super()._record(number, members, path)
         self._is_done = True
-        self.found = _decode(members.pop(VERSIONS))
+        self.found = decode_mark(members.pop(VERSIONS))
         return members
 
 
@@ -424,7 +435,7 @@ class _Conversion(_Walk):
 
     def _written_version(self, event: Any, members: dict[Any, Any]) -> Any:
         if VERSION in members:
-            return _decode(members.pop(VERSION))
+            return decode_mark(members.pop(VERSION))
         versions = self._versions or {}
         if event.event_name in versions:
             return versions[event.event_name]
@@ -441,13 +452,13 @@ class _Conversion(_Walk):
         if VERSION not in members and not self._versions and not can_carry_version(self._exchange.schema[number]):
             return members
         version = self._written_version(cls, members)
-        downcast = members.pop(DOWNCAST, b"\xc0")
+        downcast = members.pop(DOWNCAST, None)
         if version == cls.event_version:
             return members
         members.pop(OMITTED, None)
         fields = _decode(_encode(members))
-        if version > cls.event_version:
-            version, fields = _decode(downcast) or (version, fields)
+        if version > cls.event_version and downcast is not None:
+            version, fields = decode_mark(downcast) or (version, fields)
         if version > cls.event_version:
             raise OtherRelease(
                 f"another release wrote the event {cls.event_name!r} in version {version}, and this one knows versions "
@@ -489,7 +500,7 @@ class _Names(_Walk):
         record = self._exchange.schema[number]
         cls = self._exchange.classes[number]
         if OMITTED in members:
-            self._omitted = _decode(members.pop(OMITTED))
+            self._omitted = decode_mark(members.pop(OMITTED))
         for name in record.defaults:
             if name not in members:
                 self.lacking.add(f"{cls.__name__}.{name}")

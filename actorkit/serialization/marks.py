@@ -23,8 +23,20 @@ MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 
 _REPEATED_MAX_BYTES: Final = 100_000
+_WRAPPER: Final = b"\xdc\x00\x01"
+"""An array of one item, with a longer header than the encoder writes. It tells a mark from a key of the user's dict."""
 _KEYS: Final = frozenset(map(msgspec.msgpack.encode, MARKS))
+_decode_wrapped: Final = msgspec.msgpack.Decoder(tuple[Any]).decode
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+
+
+def encode_mark(value: Any) -> Raw:
+    """Encode the value under a mark's key."""
+    return Raw(_WRAPPER + msgspec.msgpack.encode(value))
+
+
+def decode_mark(data: Raw) -> Any:
+    return _decode_wrapped(data)[0]
 
 
 def split_map(data: bytes) -> list[Raw]:
@@ -52,7 +64,7 @@ def joined_map(items: list[bytes], head: int) -> bytes:
 
 def unmarked(data: bytes) -> bytes:
     """Return exactly the bytes that an encoded value had before it was marked."""
-    if PREFIX not in data:
+    if PREFIX not in data or _WRAPPER not in data:
         return data
     if data[0] in ARRAY_HEADS:
         return msgspec.msgpack.encode([Raw(unmarked(bytes(item))) for item in _decode_array(data)])
@@ -61,7 +73,7 @@ def unmarked(data: bytes) -> bytes:
     items = [bytes(item) for item in split_map(data)]
     kept: dict[bytes, bytes] = {}
     for key, value in zip(items[::2], items[1::2], strict=True):
-        if key not in _KEYS:
+        if key not in _KEYS or not value.startswith(_WRAPPER):
             kept[unmarked(key)] = unmarked(value)
     return joined_map([part for pair in kept.items() for part in pair], data[0])
 

@@ -26,7 +26,7 @@ from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.call_schemas import ValueSchema, value_schema
 from actorkit.serialization.checks import Checks, has_strict_part
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
-from actorkit.serialization.exchange import Exchange, exchanged, has_records
+from actorkit.serialization.exchange import Exchange, exchanged, has_records, hide_marks
 from actorkit.serialization.marks import marked_arguments
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
@@ -85,6 +85,8 @@ class Signature:
         self._arguments = Encoding(
             self._struct, f"The parameters of {self.where} cannot be serialized", is_checked=False
         )
+        if not self.is_built_in:
+            hide_marks(self._struct, self._arguments)
         self.depends_on_schema = self._arguments.depends_on_schema or self.reply.depends_on_schema
         """True if a release with another signature could misread the encoded arguments or reply."""
         self.arguments_are_values = self._arguments.is_value

@@ -20,7 +20,7 @@ from actorkit.persistence.events import EventCodec
 from actorkit.persistence.records import decode_outcome, encode_outcome
 from actorkit.serialization.call_schemas import conflicts, value_schema
 from actorkit.serialization.exchange import OtherRelease
-from actorkit.serialization.marks import unmarked
+from actorkit.serialization.marks import stored_arguments, unmarked
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
 from actorkit.testing.checkers import Model
@@ -230,6 +230,24 @@ def test_a_long_collection_carries_its_versions_once(send, sim_seed):
         assert send(cents, both, old) == euros
         with pytest.raises((TypeError, OtherRelease), match="@downcasts"):
             send(mills, new, old)
+
+
+@pytest.mark.parametrize("send", [replied, passed])
+@pytest.mark.parametrize("untyped", [Any, dict, dict[str, int]])
+def test_a_record_that_is_read_as_a_dict_shows_no_marks(send, untyped):
+    for record in (Euros(7), Cents(700), omitting("a")(1)):
+        fields = msgspec.to_builtins(record)
+        assert send(record, type(record), untyped) == fields
+        assert send([record] * 20, list[type(record)], list[untyped]) == [fields] * 20
+
+
+@pytest.mark.parametrize("key", ["@ak.v", "@ak.vs", "@ak.down", "@ak.omit"])
+def test_a_dict_keeps_a_key_that_looks_like_a_mark(key):
+    declared = tuple[dict[str, Any], Euros, optional_keys("a")]
+    value = ({key: [1]}, Euros(7), {})
+    assert replied(value, declared, declared) == value
+    assert passed(value, declared, declared) == value
+    assert echo_of(dict).decode(stored_arguments({"value": {key: 1}})) == ({key: 1},)
 
 
 def test_a_changed_record_does_not_hide_the_versions():
