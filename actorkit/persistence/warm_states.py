@@ -39,6 +39,8 @@ class _Load:
     """The owner's estimate of the state's stored size."""
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the load has succeeded, has failed, or will not begin."""
+    limit: asyncio.Timeout | None = None
+    """Lets ``discard`` interrupt the load, while it is under way."""
     recovery: Recovery | None = None
     last_event: bytes = b""
     """The hash of the state's last event."""
@@ -80,6 +82,16 @@ class WarmStates:
         if load is not None:
             load.ended.set()
 
+    def discard(self, stream: str) -> None:
+        """Drop a state, whether its load is queued, under way or done."""
+        self.call_off(stream)
+        load = self._begun.get(stream)
+        if load is None:
+            return
+        if load.limit is not None:
+            load.limit.reschedule(self._services.loop.time())
+        self._forget(load)
+
     async def take(self, entity: Entity) -> Recovery | None:
         """Return the state from which an activation can continue, if there is one. Raises ``JournalError``."""
         stream = entity.stream
@@ -119,13 +131,20 @@ class WarmStates:
         self._count_bytes(load.size_bytes)
         page_events = min(services.settings.recovery_page_events, _PAGE_EVENTS_MAX)
         try:
-            recovery = await recover(services.store, load.entity_type, load.stream, page_events=page_events)
-            load.last_event = await self._digest_at(load.stream, recovery.sequence)
+            async with asyncio.timeout(None) as limit:
+                load.limit = limit
+                recovery = await recover(services.store, load.entity_type, load.stream, page_events=page_events)
+                load.last_event = await self._digest_at(load.stream, recovery.sequence)
+        except TimeoutError:
+            self._forget(load)
+            return
         except (JournalError, EventError) as error:
             _log.warning("entity.not_warmed_up", entity=load.stream, why=str(error))
             self._forget(load)
             return
-        if not load.last_event:
+        finally:
+            load.limit = None
+        if not load.last_event or self._begun.get(load.stream) is not load:
             self._forget(load)
             return
         load.recovery = recovery

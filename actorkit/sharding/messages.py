@@ -118,7 +118,7 @@ class WarmUp(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-
 
     shard: _Count
     sizes: dict[str, _Count]
-    """The stored size of each entity's state, by the entity's stream."""
+    """The stored size of each entity's state, by the entity's stream. An empty dict withdraws the request."""
 
 
 class WarmedUp(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-warmed-up"):

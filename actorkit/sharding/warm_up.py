@@ -4,7 +4,8 @@ Calls then wait only for the events that were stored since, however large an ent
 states from the journal with its own code. So this also works when a new release cannot use the snapshots, which a
 state that was sent across would not survive either.
 
-The owner waits for at most ``handoff_warm_up_s``. It repeats its request meanwhile, in case a connection breaks.
+The owner waits for at most ``handoff_warm_up_s``. It repeats its request meanwhile, in case a connection breaks. If the
+shard gets another next owner, the owner withdraws the request, because a needless load delays that node's calls.
 """
 
 from __future__ import annotations
@@ -70,8 +71,8 @@ class WarmUps:
         self._type_of = type_of
         self._within_s = within_s
         self._requests: dict[int, _Request] = {}
-        self._loading: set[tuple[str, int]] = set()
-        """The requests that this node works on, each as the owner's address and the shard's number."""
+        self._loading: dict[tuple[str, int], WarmUp] = {}
+        """The requests that this node works on, by the owner's address and the shard's number."""
         remoting.register(WarmUp, self._asked)
         remoting.register(WarmedUp, self._answered)
         cluster.subscribe(self._members_changed)
@@ -84,6 +85,7 @@ class WarmUps:
         address = shard.belongs_to or ""
         request = self._request_for(shard)
         if request.address != address:
+            self._withdraw(shard)
             # The time limit stays, so that a leave ends in time however often the members change.
             request.address = address
             request.ask_at_s = now_s
@@ -106,7 +108,16 @@ class WarmUps:
 
     def postpone(self, shard: Shard) -> None:
         """Keep the time limit from running, because the hand-off waits for something else first."""
+        self._withdraw(shard)
         self._requests.pop(shard.number, None)
+
+    def _withdraw(self, shard: Shard) -> None:
+        """End the load on a node that no longer gets this node's shard."""
+        request = self._requests.get(shard.number)
+        if request is None or request.is_over or not shard.epoch:
+            return
+        if request.address != shard.belongs_to and self._can_warm_up(request.address):
+            self._remoting.send(request.address, WarmUp(shard.number, {}))
 
     def _request_for(self, shard: Shard) -> _Request:
         request = self._requests.get(shard.number)
@@ -130,14 +141,19 @@ class WarmUps:
                 self._request_for(shard)
             else:
                 # A later hand-off gets a warm-up of its own.
+                self._withdraw(shard)
                 self._requests.pop(shard.number, None)
 
     # ------------------------------------------------------------------------------------------------ the next owner
 
     def _asked(self, peer: Peer, message: WarmUp) -> None:
-        if (peer.address, message.shard) not in self._loading:
-            self._loading.add((peer.address, message.shard))
+        earlier = self._loading.get((peer.address, message.shard))
+        if earlier is None and message.sizes:
+            self._loading[peer.address, message.shard] = message
             self._services.begin_task(self._load(peer.address, message), "actorkit.warm-up")
+        elif earlier is not None and not message.sizes:
+            for stream in earlier.sizes:
+                self._entities.warm_states.discard(stream)
 
     async def _load(self, owner: str, message: WarmUp) -> None:
         states = self._entities.warm_states
@@ -158,4 +174,4 @@ class WarmUps:
         # An owner that still waits asks again.
         for stream in message.sizes:
             states.call_off(stream)
-        self._loading.discard((owner, message.shard))
+        del self._loading[owner, message.shard]

@@ -187,3 +187,30 @@ def test_the_warm_up_of_a_joining_node_begins_when_it_has_its_views(monkeypatch)
         assert max(each.took_s for each in outcomes) < RECOVERY_S / 3
 
     run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=ShardingSettings(handoff_warm_up_s=6)))
+
+
+@pytest.mark.verifies("P8")
+def test_a_node_stops_loading_an_entity_that_now_goes_to_a_joining_node():
+    async def story(world):
+        joining, *others = world.nodes
+        id = await fill(world, joining)
+        joining.leave()
+        while joining.process.alive:
+            await asyncio.sleep(0.05)
+        await on(world, others[0], lambda system: system.get(Diary, id).count())
+        (leaving,) = [node for node in others if node.system.region.memory.here]
+        (staying,) = [node for node in others if node is not leaving]
+        leaving.leave()
+        while not staying.system.region.memory.warm_states.streams:
+            await asyncio.sleep(0.05)
+        joining.start()
+        await asyncio.sleep(RECOVERY_S / 2)
+        assert joining.system.region.memory.warm_states.streams
+        assert not staying.system.region.memory.warm_states.streams
+        assert staying.system.region.services.memory.states_bytes == 0
+        outcomes = await offer(world, staying, lambda system, _: system.get(Diary, id).count(), rate=5, seconds=4)
+        assert not leaving.process.alive
+        assert set(names(outcomes)) == {"answered"}
+        assert max(each.took_s for each in outcomes) < RECOVERY_S / 3
+
+    run(story, nodes=3, settings=WITHOUT_SNAPSHOTS)
