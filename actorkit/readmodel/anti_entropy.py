@@ -78,7 +78,14 @@ class Discarded(msgspec.Struct, frozen=True):
     why: str
 
 
-Effect: TypeAlias = Send | Changed | Discarded
+class Pause(msgspec.Struct, frozen=True):
+    """An instruction to call ``AntiEntropy.resume`` for the peer at ``address`` after ``for_s`` seconds."""
+
+    address: str
+    for_s: float
+
+
+Effect: TypeAlias = Send | Changed | Discarded | Pause
 
 
 class _PeerProgress:
@@ -119,8 +126,8 @@ class _PeerProgress:
         """The shards that the peer has requested in full. They wait, so that its other shards stay fresh."""
         self.bulk_sent_s: float | None = None
         """When the whole documents were sent that the peer has yet to acknowledge."""
-        self.bulk_from_s = float("-inf")
-        """While this node's calls are slow, further whole documents wait until this time."""
+        self.is_bulk_paused = False
+        """True while further whole documents wait for ``resume``, because this node's calls are slow."""
         self.number = 0
         """The number of the ``Updates`` message that the peer has not acknowledged yet, or 0 if there is none."""
         self.sent_s = 0.0
@@ -250,11 +257,7 @@ class AntiEntropy:
         ready = [each for each, peer in self._peers.items() if peer.asked_s is None or peer.asked_s < since_s]
         ready.sort(key=lambda each: (self._peers[each].last_asked_s, self._rng.uniform()))
         wants_all = bool(ready) and self._is_late(now_s)
-        effects = [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
-        for address, peer in self._peers.items():
-            if peer.bulk:
-                effects += self._send_to(address, peer, now_s)
-        return effects
+        return [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
 
     def _is_late(self, now_s: float) -> bool:
         """Return whether some shard's owner has not confirmed it for longer than one turn of all peers explains."""
@@ -298,27 +301,37 @@ class AntiEntropy:
         self._changed.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
+    def resume(self, address: str, now_s: float) -> list[Effect]:
+        """End a ``Pause``."""
+        peer = self._peers.get(address)
+        if peer is None:
+            return []
+        peer.is_bulk_paused = False
+        return self._send_to(address, peer, now_s)
+
     def _send_to(self, address: str, peer: _PeerProgress, now_s: float) -> list[Effect]:
         """Send the next piece of the updates that a peer lacks, unless the previous piece is unacknowledged."""
         if peer.number:
             return []
         size_max = self._settings.batch_bytes
+        effects: list[Effect] = []
         peer.begin += size_max
         if peer.begin >= len(peer.outgoing):
-            if peer.bulk_sent_s is not None:
-                peer.bulk_from_s = now_s + min(pause_at(self.strain, now_s - peer.bulk_sent_s), _BULK_PAUSE_MAX_S)
-                peer.bulk_sent_s = None
+            if peer.bulk_sent_s is not None and self.strain:
+                peer.is_bulk_paused = True
+                effects.append(Pause(address, min(pause_at(self.strain, now_s - peer.bulk_sent_s), _BULK_PAUSE_MAX_S)))
+            peer.bulk_sent_s = None
             peer.outgoing = self._missing(address, peer, size_max, now_s)
             peer.begin = 0
             if not peer.outgoing:
-                return []
+                return effects
         self._numbers += 1
         peer.number = self._numbers
         peer.sent_s = now_s
         end = peer.begin + size_max
         piece = peer.outgoing[peer.begin : end]
         more = end < len(peer.outgoing)
-        return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
+        return [*effects, Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
     def _missing(self, address: str, peer: _PeerProgress, size_max: int, now_s: float) -> bytes:
         """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
@@ -342,7 +355,7 @@ class AntiEntropy:
             shard = next(iter(peer.pending))
             size += add(shard, peer.pending.pop(shard))
         size = min(size, size_max - 1)  # Leaves room for one whole document.
-        while peer.bulk and size < size_max and now_s >= peer.bulk_from_s:
+        while peer.bulk and size < size_max and not peer.is_bulk_paused:
             peer.bulk_sent_s = now_s
             shard = next(iter(peer.bulk))
             del peer.bulk[shard]

@@ -63,6 +63,8 @@ class Goal:
     begin: Callable[[], Mapping[str, int | None] | None]
     """Returns the key prefix of each view, with the position up to which it is complete. ``None`` means: wait."""
     reached: Callable[[], None]
+    follows_fill: bool = False
+    """True if this pass reads what a long fill has missed. Its replays count as progress of that fill."""
     stage: Literal["logs", "fill", "replays"] = "logs"
     unknown: set[str] = field(default_factory=set[str])
     """The types whose entities must all be replayed."""
@@ -115,7 +117,7 @@ class CatchingUp:
         self.entities_read = 0
         """The number of entities that were replayed since there was last nothing to read."""
         self.entities_filled = 0
-        """The number of entities that were replayed without a sign in the log, as in a fill. It never falls."""
+        """The number of entities that were replayed for a fill, or without a sign in the log. It never falls."""
         self.failure = ""
         """The reason why the last read failed; empty once everything has been read."""
         self._log_progress_s = self._log_failure_s = 0.0
@@ -332,7 +334,8 @@ class CatchingUp:
 
     def _was_read(self, request: _Unread) -> None:
         self._count(1)
-        if not request.sequence:
+        goal = self._goals.get(request.shard)
+        if not request.sequence or (goal is not None and goal.follows_fill):
             self.entities_filled += 1
         if self._is_open(request):
             del self._unread[request.stream]

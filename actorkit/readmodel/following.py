@@ -124,6 +124,7 @@ class Following:
             if self._is_free(shard) and self._catalog.replica(shard) is replica:
                 positions = dict(replica.lacking)
                 reached = partial(self._reached, shard, positions, status.head, asked_s)
-                self._catching_up.read_shard(shard, Goal(status.head, positions.copy, reached))
+                goal = Goal(status.head, positions.copy, reached, follows_fill=shard in self._passes_s)
+                self._catching_up.read_shard(shard, goal)
         while any(self._catching_up.is_reading(shard) and shard not in self._owned for shard in shards):
             await asyncio.sleep(_POLL_S)

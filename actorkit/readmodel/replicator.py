@@ -18,7 +18,7 @@ from actorkit.errors import JournalFailed, WireError
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import home_of, own_generation, partition_count
 from actorkit.journal.protocols import Store
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Pause, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.documents import REMOVED
@@ -159,6 +159,8 @@ class Replicator:
         """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
         self._flush_now()
         await self._tasks.close()
+        # Peers may still ask for documents, and a pause would begin another task.
+        self._core.strain = 0.0
 
     # ------------------------------------------------------------------------------------------------------------ peers
 
@@ -285,9 +287,15 @@ class Replicator:
                 self._send(effect)
             elif isinstance(effect, Changed):
                 self._changed(effect.values)
+            elif isinstance(effect, Pause):
+                self._tasks.begin(self._resume_after(effect))
             elif self._loop.time() >= self._log_again_s:
                 self._log_again_s = self._loop.time() + _LOG_INTERVAL_S
                 _log.warning("readmodel.refused", sender=effect.address, why=effect.why)
+
+    async def _resume_after(self, pause: Pause) -> None:
+        await asyncio.sleep(pause.for_s)
+        self._carry_out(self._core.resume(pause.address, self._clock.lease_s()))
 
     def _send(self, effect: Send) -> None:
         try:

@@ -8,7 +8,8 @@ from unittest.mock import patch
 import pytest
 
 from actorkit import SystemSettings
-from actorkit.readmodel import journal_reader, replicator
+from actorkit._util.strain import Strain
+from actorkit.readmodel import catching_up, journal_reader, replicator
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.readmodel import shop
@@ -315,3 +316,42 @@ async def test_a_node_that_computes_a_view_for_long_gets_shards_and_is_ready_onl
     assert node.system.read_model_age_s < 1
     await settled(cluster)
     assert shown(node, ItemInWords.units) == dict.fromkeys(IDS, "1 units")
+
+
+@pytest.mark.verifies("P8")
+async def test_a_joining_node_gets_no_shards_during_a_long_second_pass(simulated_cluster, monkeypatch):
+    cluster = await stocked(simulated_cluster, 2)
+    await stop(cluster, "node-2")
+    read_together = JournalReader.read_together
+    read = []
+
+    async def slow(self, streams):
+        left = await read_together(self, streams)
+        await asyncio.sleep(0.4 * len(streams))
+        read.extend(streams)
+        return left
+
+    monkeypatch.setattr(JournalReader, "read_together", slow)
+    monkeypatch.setattr(journal_reader, "_STREAMS_AT_ONCE", 2)
+    monkeypatch.setattr(catching_up, "_GROUPED_AT_ONCE", 2)
+    monkeypatch.setattr(replicator, "_HAND_OFF_DELAY_MAX_S", 4)
+    node = await start(cluster, "node-2", ItemInWords)
+    await every(lambda: len(read) >= 18)
+    await stock_all(cluster, [stream.removeprefix("item/") for stream in read[:18]])
+    await every(lambda: node.system.read_model.not_ready is None, 0.01)
+    assert not node.system.region.served_shards
+    await settled(cluster)
+
+
+async def test_slightly_slow_calls_hardly_delay_the_copy_of_the_views(simulated_cluster, monkeypatch):
+    settings = SystemSettings(readmodel=ReadModelSettings(batch_bytes=1024))
+    cluster = await simulated_cluster(Item, nodes=2, shards=16, settings=settings)
+    await settled(cluster)
+    await stop(cluster, "node-2")
+    await stock_all(cluster, [f"{number:0>100}" for number in range(200)])
+    monkeypatch.setattr(Strain, "own_level", 0.1)
+    await asyncio.sleep(5)
+    began_s = shop.now()
+    node = await start(cluster, "node-2")
+    await every(lambda: node.system.read_model.not_ready is None)
+    assert shop.now() - began_s < 1
