@@ -132,8 +132,6 @@ class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     trace_parent: str = ""
     """The W3C Trace Context ``traceparent`` of the caller, if it had one."""
     origin: Origin | None = None
-    seed: int = 0
-    """The seed of the calling run, if the call may start a child run. It is neither stored nor passed on."""
 
     @property
     def context(self) -> dict[str, str]:

@@ -145,6 +145,8 @@ class Call(CoroutineLike[R]):
         self.in_doubt = False
         """True if the call has ended, and may be committed although one of its entities has not learned of that."""
         self.has_reply = False
+        self.run_seed = 0
+        """The seed of the calling run, if the call may start a child run."""
         self.is_checked = False
         """True for a message whose arguments have passed its sender's declared checks."""
         self.error_class: type[CallError] | None = None

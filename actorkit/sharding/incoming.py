@@ -144,6 +144,7 @@ class Incoming:
         call.command_id = message.command_id
         call.attempt = message.attempt
         call.fence = message.driver
+        call.run_seed = message.run_seed
         call.remote = sending = _Sending(self, sender, message.number, message.attempt, shard, message.tenure)
         self.taken[sender][message.number] = call
         call.age_s = message.age_s + waited_s

@@ -80,6 +80,8 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """The time on the sender's hybrid logical clock. The receiver advances its own clock to at least this time."""
     sent_s: float | None = None
     """The time of sending, by the sender's event loop. It shows how long the call has waited; see ``transit.py``."""
+    run_seed: int = 0
+    """See ``Call.run_seed``."""
 
 
 class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-reply"):

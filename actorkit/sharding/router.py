@@ -175,6 +175,7 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
         call.fence,
         stamp,
         now_s,
+        call.run_seed,
     )
 
 

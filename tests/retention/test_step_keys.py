@@ -15,6 +15,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.copying import copy_journal
+from actorkit.workflow.storage import transitions
 from tests.retention.kit import MovableClock, Notebook, faults_of
 
 HOUR, DAY = 3600, 24 * 3600
@@ -277,6 +278,23 @@ async def test_a_childs_keys_follow_its_orders_time_and_not_the_clock(actor_syst
         actor_system, MemoryJournal(), lambda s: place(s, at), lambda s: place(s, at.replace(microsecond=microsecond))
     )
     assert (first == second) is is_same
+
+
+@pytest.mark.thorough
+@pytest.mark.pure
+async def test_a_child_on_another_node_gets_its_parents_seed(simulated_cluster, monkeypatch):
+    seeds = []
+    work_of_child = transitions.work_of_child
+
+    def noted(signature, beginning, parents_seed):
+        seeds.append(parents_seed)
+        return work_of_child(signature, beginning, parents_seed)
+
+    monkeypatch.setattr(transitions, "work_of_child", noted)
+    cluster = await simulated_cluster(nodes=2, shards=8)
+    at = datetime(2030, 1, 1, tzinfo=UTC)
+    await cluster.on("node-1", lambda system: asyncio.gather(*(system.get(trade, str(n))(at, 0) for n in range(12))))
+    assert len(set(seeds) - {0}) == 12
 
 
 async def test_a_rewind_changes_neither_ids_nor_keys(actor_system):

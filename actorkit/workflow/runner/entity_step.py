@@ -6,8 +6,6 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
-
 from actorkit.errors import ConfigurationError, IdempotencyKeyReused, Rejected
 from actorkit.persistence.calls import Call
 from actorkit.transactions.coordinator import RepliesRemoved
@@ -61,7 +59,7 @@ class EntityStep(OpenStep):
         if is_command:
             call.fence = dispatcher.fence
             if asked.args and asked.args[0].__class__ is Beginning:
-                call.trace = replace(step.trace, seed=dispatcher.saver.began_seed)
+                call.run_seed = dispatcher.saver.began_seed
             if key is not None and (self.failed or dispatcher.dropped or step.asked_at < dispatcher.surely_new):
                 call.attempt = 2
         self.began_s = services.loop.time()

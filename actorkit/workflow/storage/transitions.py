@@ -166,7 +166,7 @@ class RunTransitions(PersistentActor[S, Any]):
         if is_first and environment.keys_by_arguments and protocol >= Since.KEYS_BY_WORK:
             work = digest
             if parent:
-                work = work_of_child(self.workflow.signature, beginning, decision.call.trace.seed)
+                work = work_of_child(self.workflow.signature, beginning, decision.call.run_seed)
         if not is_first:
             self._void_tickets(state.observers)
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
