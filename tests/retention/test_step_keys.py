@@ -20,6 +20,7 @@ from tests.retention.kit import MovableClock, Notebook, faults_of
 
 HOUR, DAY = 3600, 24 * 3600
 KEEP = timedelta(hours=2)
+BERLIN = ZoneInfo("Europe/Berlin")
 CHARGES = []
 FAILURES = []
 BROKEN = set()
@@ -261,7 +262,7 @@ async def test_children_for_different_appointments_have_different_keys(actor_sys
 async def trade(run: Run, at: datetime, rounds: int) -> str:
     if rounds:
         run.again(trade, at, rounds - 1)
-    local = run.now.astimezone(ZoneInfo("Europe/Berlin"))
+    local = run.now.astimezone(BERLIN)
     return await run.get(dated, run.id)(f"sold at {run.now}", [at, local, local + timedelta(days=180)])
 
 
