@@ -16,6 +16,6 @@ def demo(arguments: tuple[str, ...]) -> None:
     """Run the example service on three nodes."""
     script = Path(sys.argv[0])
     launcher = [str(script.absolute())] if script.name == "actorkit" else [sys.executable, "-m", "_actorkit_main"]
-    command_line = import_demo("command_line")
+    command_line = import_demo("process.command_line")
     program = command_line.Program(name="actorkit demo", command=(*launcher, "demo"), error_prefix="actorkit demo")
     raise SystemExit(command_line.main(arguments, program))

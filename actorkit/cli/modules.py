@@ -96,6 +96,6 @@ def import_demo(module: str) -> ModuleType:
         assert spec is not None
         assert spec.loader is not None
         package = module_from_spec(spec)
+        sys.modules[_DEMO] = package  # first, because the package imports one of its own modules
         spec.loader.exec_module(package)
-        sys.modules[_DEMO] = package
     return import_module(f"{_DEMO}.{module}")

@@ -19,8 +19,8 @@ from bench.http.servers import CONNECTIONS, free_port, load, post, process
 from bench.measure import result, scratch
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http import Calls
-from examples.capacity_service.requests import AvailabilityRequest
+from examples.capacity_service.http.requests import AvailabilityRequest
+from examples.capacity_service.http.routes import Calls
 
 POOLS = 300
 MANY_POOLS = 10_000

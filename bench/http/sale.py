@@ -32,7 +32,7 @@ from bench.http.sale_pools import HOT, SHARDS
 from bench.http.sale_report import OVERLOADS, SHARE_OF_PEAK, draw, problems_of, summary
 from bench.measure import RESULTS
 from bench.processes import Process
-from examples.capacity_service.requests import ITEMS_MAX
+from examples.capacity_service.http.requests import ITEMS_MAX
 from tests.replication.pair import Pair, running_pair, sql
 from tests.support.waiting import until
 

@@ -18,9 +18,9 @@ import msgspec
 from actorkit.ids import shard_of
 from bench.http.sale_client import BROKEN, REFUSED, Answer, Backend, Balancer, get, post
 from bench.http.sale_pools import FIRST_NIGHT, HOT, NIGHTS, PROBE_POOLS, SHARDS, Ledger, Write, for_each
-from examples.capacity_service.bookings import command_stream, parse_bookings
-from examples.capacity_service.replay import BOOKINGS_FILE
-from examples.capacity_service.requests import ITEMS_MAX
+from examples.capacity_service.http.requests import ITEMS_MAX
+from examples.capacity_service.replay.bookings import command_stream, parse_bookings
+from examples.capacity_service.replay.command import BOOKINGS_FILE
 
 PROBES_MAX_PER_S = 10
 STALE_S = 2.0

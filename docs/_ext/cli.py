@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import click
 
 from actorkit.cli.main import main
-from examples.capacity_service.command_line import cli as demo
+from examples.capacity_service.process.command_line import cli as demo
 
 
 def commands(command: click.Command, name: str, parent: click.Context | None = None) -> Iterator[click.Context]:

@@ -1,0 +1,7 @@
+"""A service that sells units of limited pools. Start reading at ``README.md``, then ``entity`` and ``domain``."""
+
+import sys
+
+from examples.capacity_service._moved import MovedModuleFinder
+
+sys.meta_path.append(MovedModuleFinder())

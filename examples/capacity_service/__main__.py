@@ -21,7 +21,7 @@ if __name__ == "__main__":
 
     # Modules are no garbage, and looking through them again and again takes a tenth of the start.
     gc.disable()
-    from examples.capacity_service.command_line import main
+    from examples.capacity_service.process.command_line import main
 
     gc.freeze()
     gc.enable()

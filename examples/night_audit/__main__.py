@@ -11,8 +11,8 @@ from typing import Final
 
 import actorkit
 from actorkit import ActorSystem
-from examples.capacity_service import bookings
-from examples.capacity_service.replay import BOOKINGS_FILE
+from examples.capacity_service.replay import bookings
+from examples.capacity_service.replay.command import BOOKINGS_FILE
 from examples.night_audit.hotel import Booking, Night, night_audit
 
 _WEEK: Final = [date(2016, 7, 25) + timedelta(days=day) for day in range(7)]

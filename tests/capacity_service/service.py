@@ -14,9 +14,9 @@ import jsonschema_rs
 import msgspec
 from yarl import URL
 
-from examples.capacity_service.node import Node
-from examples.capacity_service.openapi import document
-from examples.capacity_service.settings import Address, NodeSettings
+from examples.capacity_service.http.openapi import document
+from examples.capacity_service.process.node import Node
+from examples.capacity_service.process.settings import Address, NodeSettings
 from tests.support.waiting import until
 
 DOCUMENT = document()
@@ -140,5 +140,5 @@ async def serving(node_settings: NodeSettings, *, token: str | None = None) -> A
             yield Client(session, node)
     finally:
         # The client has closed its connections, so there are no last requests to wait for.
-        with mock.patch("examples.capacity_service.node._LAST_REQUESTS_S", 0):
+        with mock.patch("examples.capacity_service.process.node._LAST_REQUESTS_S", 0):
             await node.stop()

@@ -18,11 +18,11 @@ import sqlalchemy as sa
 from actorkit import ActorSystem
 from actorkit.projection import Projections
 from examples.capacity_service.analytics import PoolStates, export
-from examples.capacity_service.bookings import Recomputation, command_stream, parse_bookings, recompute
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.plots import answers, draw
-from examples.capacity_service.replay import BOOKINGS_FILE
+from examples.capacity_service.replay.bookings import Recomputation, command_stream, parse_bookings, recompute
+from examples.capacity_service.replay.command import BOOKINGS_FILE
 from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow

@@ -14,10 +14,10 @@ import pytest
 from actorkit.errors import HandlerFailed, JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.readmodel.view import View
-from examples.capacity_service import http
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http import Stage
-from examples.capacity_service.node import Node
+from examples.capacity_service.http import routes as http
+from examples.capacity_service.http.routes import Stage
+from examples.capacity_service.process.node import Node
 from tests.capacity_service.service import DOCUMENT, Client, serving, settings
 from tests.support.waiting import until
 
@@ -235,7 +235,7 @@ async def test_a_node_that_leaves_is_not_ready_and_serves_what_still_comes(servi
 
 
 async def test_a_client_that_never_finishes_a_head_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("examples.capacity_service.node._IDLE_MAX_S", 0.05)
+    monkeypatch.setattr("examples.capacity_service.process.node._IDLE_MAX_S", 0.05)
     async with serving(settings(tmp_path)) as client, asyncio.timeout(10):
         reader, writer = await asyncio.open_connection(*client.node.http_address.split(":"))
         writer.write(b"GET /health/live HT")

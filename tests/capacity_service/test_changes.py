@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from examples.capacity_service.requests import AvailabilityRequest, Body, parse_query
+from examples.capacity_service.http.requests import AvailabilityRequest, Body, parse_query
 from tests.capacity_service.service import Client, serving, settings
 
 PATH = "/rpc/availability/changes"

@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 import pytest
 
-from examples.capacity_service.command_line import cli
-from examples.capacity_service.files import FILE_MAX_BYTES, read_text
-from examples.capacity_service.requests import parse_query
+from examples.capacity_service.http.requests import parse_query
+from examples.capacity_service.process.command_line import cli
+from examples.capacity_service.process.files import FILE_MAX_BYTES, read_text
 from tests.capacity_service.service import Client, serving, settings
 
 pytestmark = pytest.mark.thorough

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from actorkit import Rejected
 from actorkit.journal.protocols import Recorded
 from actorkit.testing.checkers import Operation, Recorder, Verdict, check_entity, render
+from examples.capacity_service.checks.invariants import check_pools, pools_of
+from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.domain import PoolChange, PoolState, Reserved, change, release, reserve
-from examples.capacity_service.invariants import check_pools, pools_of
-from examples.capacity_service.model import PoolModel
 
 ENTITY = "pool/p"
 

@@ -326,7 +326,7 @@ import os, runpy, signal, sys
 
 class Signals:
     def find_spec(self, name, path, target=None):
-        if name == "examples.capacity_service.command_line":
+        if name == "examples.capacity_service.process.command_line":
             os.kill(os.getpid(), signal.SIGTERM)
 
 sys.meta_path.insert(0, Signals())

@@ -13,10 +13,10 @@ from aiohttp import web
 from actorkit.cluster import NodeId
 from actorkit.ids import shard_of
 from bench.http.sale_client import Backend, Balancer, post
-from examples.capacity_service import replay_client
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.hints import OwnerHints, node_token
-from examples.capacity_service.replay_client import ServiceClient
+from examples.capacity_service.http.hints import OwnerHints, node_token
+from examples.capacity_service.replay import client as replay_client
+from examples.capacity_service.replay.client import ServiceClient
 from tests.capacity_service.service import Client, serving, settings
 from tests.support.waiting import until
 

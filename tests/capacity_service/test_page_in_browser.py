@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
-from examples.capacity_service.settings import Address
+from examples.capacity_service.process.settings import Address
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings

@@ -5,8 +5,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from examples.capacity_service import page
-from examples.capacity_service.page_access import page_pass
+from examples.capacity_service.http import page
+from examples.capacity_service.http.page_access import page_pass
 from tests.capacity_service.service import serving, settings
 
 pytestmark = pytest.mark.thorough

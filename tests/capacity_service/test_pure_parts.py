@@ -16,10 +16,16 @@ from actorkit.readmodel import View
 from actorkit.readmodel.lww_map import LwwMap
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
+from examples.capacity_service.http.requests import (
+    AvailabilityRequest,
+    Body,
+    PoolRequest,
+    ReleaseRequest,
+    ReserveRequest,
+)
+from examples.capacity_service.http.times import TIME_WORDS, from_us, parse_time, to_us
+from examples.capacity_service.http.tokens import Token, TokenError, decode_token, encode_token
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, full_id, is_id, made_part, split_full_id
-from examples.capacity_service.requests import AvailabilityRequest, Body, PoolRequest, ReleaseRequest, ReserveRequest
-from examples.capacity_service.times import TIME_WORDS, from_us, parse_time, to_us
-from examples.capacity_service.tokens import Token, TokenError, decode_token, encode_token
 from examples.capacity_service.views import Filter
 
 pytestmark = pytest.mark.thorough

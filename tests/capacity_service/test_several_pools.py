@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from actorkit import ActorSystem
-from examples.capacity_service import http
-from examples.capacity_service.invariants import PoolFacts, check_all_or_nothing
-from examples.capacity_service.requests import ITEMS_MAX
-from examples.capacity_service.tokens import Token, decode_writes, encode_writes
+from examples.capacity_service.checks.invariants import PoolFacts, check_all_or_nothing
+from examples.capacity_service.http import routes as http
+from examples.capacity_service.http.requests import ITEMS_MAX
+from examples.capacity_service.http.tokens import Token, decode_writes, encode_writes
 from tests.capacity_service.service import Client, Reply, serving, settings
 
 pytestmark = pytest.mark.thorough

@@ -73,7 +73,7 @@ def test_a_history_may_have_a_byte_order_mark(
     assert History.from_lines("".join(history.lines()).encode("utf-8-sig").splitlines()) == history
 
 
-POOL_MODEL = "examples.capacity_service.model:PoolModel"
+POOL_MODEL = "examples.capacity_service.checks.model:PoolModel"
 UNKNOWN = '{"number":7,"client":"c","entity":"pool/p","name":"grow\\u001b","invoked_us":1,'
 UNKNOWN += '"completed_us":2,"outcome":"replied"}'
 

@@ -19,8 +19,8 @@ from click.testing import CliRunner
 from packaging.requirements import Requirement
 
 from actorkit.cli.main import main
-from examples.capacity_service.command_line import cli
-from examples.capacity_service.program import Program
+from examples.capacity_service.process.command_line import cli
+from examples.capacity_service.process.program import Program
 from tests.capacity_service.ports import three_free_ports
 from tests.cli.processes import PROJECT, finished, started, write_shop
 

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from actorkit.cli.main import main
 from actorkit.cli.options import Duration
-from examples.capacity_service.command_line import cli as demo
+from examples.capacity_service.process.command_line import cli as demo
 
 pytestmark = pytest.mark.dependency("click", "rich")
 

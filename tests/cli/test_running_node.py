@@ -26,7 +26,7 @@ from actorkit.cli.messages import messages as messages_group
 from actorkit.journal.protocols import StoredSnapshot
 from actorkit.journal.urls import journal_from_url
 from actorkit.sharding.settings import ShardingSettings
-from examples.capacity_service.command_line import cli
+from examples.capacity_service.process.command_line import cli
 from tests.cli.kit import command
 from tests.support.postgres import PostgresServer
 

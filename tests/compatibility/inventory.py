@@ -185,10 +185,15 @@ def commands(path, command):
 
 
 def command_lines():
-    # The first release had both in other modules.
+    service = "examples.capacity_service"
+    # Earlier releases had both in other modules.
     for path, attribute, modules in (
         ("actorkit", "main", ("actorkit.cli.main", "actorkit.cli")),
-        ("capacity_service", "cli", ("examples.capacity_service.command_line", "examples.capacity_service.__main__")),
+        (
+            "capacity_service",
+            "cli",
+            (f"{service}.process.command_line", f"{service}.command_line", f"{service}.__main__"),
+        ),
     ):
         for module in modules:
             with suppress(ModuleNotFoundError):
@@ -237,7 +242,7 @@ def environment(project):
 
 def paths_in(project):
     """Return the texts in the source that may be HTTP paths. A running node then shows which ones are."""
-    files = (*project.glob("actorkit/**/*.py"), *project.glob("examples/capacity_service/*.py"))
+    files = (*project.glob("actorkit/**/*.py"), *project.glob("examples/capacity_service/**/*.py"))
     texts = (path for file in files for path in re.findall(r'"(/[a-z][^"\s?]*)"', file.read_text(encoding="utf-8")))
     return {re.sub(r"{[^}]*}", "{}", path) for path in texts if re.fullmatch(r"[\w/.{}:+-]+", path)}
 

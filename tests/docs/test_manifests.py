@@ -16,7 +16,7 @@ import yaml
 
 from actorkit import SystemSettings
 from actorkit.sharding.placement import place
-from examples.capacity_service.command_line import cli
+from examples.capacity_service.process.command_line import cli
 from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.thorough

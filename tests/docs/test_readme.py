@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from actorkit.journal.sqlite import SqliteJournal
-from examples.capacity_service.tokens import decode_token
+from examples.capacity_service.http.tokens import decode_token
 from tests.capacity_service.service import serving, settings
 from tests.docs.pages import blocks
 

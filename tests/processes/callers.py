@@ -14,7 +14,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.checkers import Recorder, read_contents
-from examples.capacity_service.tokens import decode_token
+from examples.capacity_service.http.tokens import decode_token
 from tests.processes.nodes import NodeProcess, Nodes
 from tests.simulation.judging import judge
 

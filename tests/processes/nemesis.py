@@ -26,7 +26,7 @@ from pathlib import Path
 from random import Random
 
 from actorkit.testing.checkers import Recorder
-from examples.capacity_service.bookings import Command, command_stream, peak_demand
+from examples.capacity_service.replay.bookings import Command, command_stream, peak_demand
 from tests.processes.callers import Caller, percentile
 from tests.processes.link_faults import LINKS
 from tests.processes.links import Links

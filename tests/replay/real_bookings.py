@@ -5,8 +5,8 @@ from __future__ import annotations
 import gzip
 from functools import cache
 
-from examples.capacity_service.bookings import Booking, parse_bookings
-from examples.capacity_service.replay import BOOKINGS_FILE
+from examples.capacity_service.replay.bookings import Booking, parse_bookings
+from examples.capacity_service.replay.command import BOOKINGS_FILE
 
 
 @cache

@@ -6,7 +6,8 @@ from datetime import date
 
 import pytest
 
-from examples.capacity_service.bookings import (
+from examples.capacity_service.data.compact import compacted
+from examples.capacity_service.replay.bookings import (
     Booking,
     CapacityRule,
     Command,
@@ -17,7 +18,6 @@ from examples.capacity_service.bookings import (
     peak_demand,
     recompute,
 )
-from examples.capacity_service.data.compact import compacted
 from tests.replay.real_bookings import real_bookings
 
 DAY_US = 86_400_000_000

@@ -14,11 +14,19 @@ import pytest
 from aiohttp import web
 from click.testing import CliRunner
 
-from examples.capacity_service import replay_client, replay_driver
-from examples.capacity_service.bookings import Booking, Command, Recomputation, command_stream, peak_demand, recompute
-from examples.capacity_service.replay import replay
-from examples.capacity_service.replay_client import GaveUp, ServiceClient
-from examples.capacity_service.replay_driver import Driver
+from examples.capacity_service.replay import client as replay_client
+from examples.capacity_service.replay import driver as replay_driver
+from examples.capacity_service.replay.bookings import (
+    Booking,
+    Command,
+    Recomputation,
+    command_stream,
+    peak_demand,
+    recompute,
+)
+from examples.capacity_service.replay.client import GaveUp, ServiceClient
+from examples.capacity_service.replay.command import replay
+from examples.capacity_service.replay.driver import Driver
 from tests.replay.fake_service import FakeService
 
 pytestmark = pytest.mark.thorough

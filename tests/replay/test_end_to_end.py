@@ -23,10 +23,10 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from examples.capacity_service.bookings import Command, Recomputation, command_stream, peak_demand, recompute
-from examples.capacity_service.replay_client import ServiceClient
-from examples.capacity_service.replay_driver import Driver, Figures
-from examples.capacity_service.replay_reads import Reads
+from examples.capacity_service.replay.bookings import Command, Recomputation, command_stream, peak_demand, recompute
+from examples.capacity_service.replay.client import ServiceClient
+from examples.capacity_service.replay.driver import Driver, Figures
+from examples.capacity_service.replay.reads import Reads
 from tests.processes.nodes import Nodes, processes
 from tests.processes.ports import free_port
 from tests.replay.real_bookings import real_bookings

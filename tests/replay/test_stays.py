@@ -12,11 +12,11 @@ import pytest
 from click.testing import CliRunner
 
 from actorkit import ActorSystem
-from examples.capacity_service import replay as replay_module
-from examples.capacity_service.bookings import Booking, Command, PoolsBy, command_stream, recompute, requests_of
-from examples.capacity_service.invariants import check_all_or_nothing, pools_of
-from examples.capacity_service.replay_client import Response, ServiceClient
-from examples.capacity_service.replay_driver import Driver
+from examples.capacity_service.checks.invariants import check_all_or_nothing, pools_of
+from examples.capacity_service.replay import command as replay_module
+from examples.capacity_service.replay.bookings import Booking, Command, PoolsBy, command_stream, recompute, requests_of
+from examples.capacity_service.replay.client import Response, ServiceClient
+from examples.capacity_service.replay.driver import Driver
 from tests.capacity_service.service import serving, settings
 from tests.processes.nodes import processes
 from tests.replay.real_bookings import real_bookings

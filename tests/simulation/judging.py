@@ -22,9 +22,9 @@ from actorkit.testing.checkers import (
     render,
 )
 from actorkit.testing.simulation.trial import Finding
+from examples.capacity_service.checks.invariants import PoolFacts, check_pools, pools_of
+from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.invariants import PoolFacts, check_pools, pools_of
-from examples.capacity_service.model import PoolModel
 from tests.simulation.errands import Porter, check_errands
 from tests.simulation.hazards import CROWDED, UNREADABLE, Meter, MeterModel, check_meters
 from tests.workflow.plans import Purse, check_purses, play

@@ -15,7 +15,7 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.checkers import check_linearizable, read_contents
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.injection import INJECTIONS
-from examples.capacity_service.model import PoolModel
+from examples.capacity_service.checks.model import PoolModel
 from tests.simulation.capacity import Capacity, CapacitySettings
 from tests.simulation.errands import diaries
 from tests.simulation.trials import CAPACITY

@@ -18,7 +18,7 @@ from actorkit import Event, PersistentActor, State, applies, command, query
 from actorkit.errors import CallError, SimulationEscape
 from actorkit.testing.checkers import check_linearizable
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, NodeSettings, StoreSettings, World, swarm
-from examples.capacity_service.model import PoolModel
+from examples.capacity_service.checks.model import PoolModel
 from tests.simulation.capacity import Capacity, CapacitySettings
 
 PROJECT = Path(__file__).parent.parent.parent

@@ -11,9 +11,9 @@ from actorkit import Actor, Rejected
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.testing import ActorSystems, Probe, SimulatedClusters
 from actorkit.testing.simulation.faults import Fault, FaultPlan
+from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.model import PoolModel
 from tests.testing.actors import Hall
 
 DAY_S = 24 * 3600.0

@@ -16,7 +16,7 @@ a state and an operation with its outcome to the states in which the entity may 
 
 What the entity chose freely (generated ids, times) the model takes from the reply. Where the outcome is unknown there
 is no reply to take it from: the model then returns states with something nameless in them, which a later operation that
-names it may bind (see ``examples/capacity_service/model.py``).
+names it may bind (see ``examples/capacity_service/checks/model.py``).
 """
 
 from __future__ import annotations

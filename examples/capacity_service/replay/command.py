@@ -24,7 +24,9 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table
 
-from examples.capacity_service.bookings import (
+from examples.capacity_service.http.requests import ITEMS_MAX
+from examples.capacity_service.process.settings import Seconds
+from examples.capacity_service.replay.bookings import (
     CapacityRule,
     Command,
     PoolsBy,
@@ -34,15 +36,13 @@ from examples.capacity_service.bookings import (
     peak_demand,
     recompute,
 )
-from examples.capacity_service.replay_client import GaveUp, ServiceClient
-from examples.capacity_service.replay_driver import Driver, Figures
-from examples.capacity_service.replay_reads import Reads
-from examples.capacity_service.requests import ITEMS_MAX
-from examples.capacity_service.settings import Seconds
+from examples.capacity_service.replay.client import GaveUp, ServiceClient
+from examples.capacity_service.replay.driver import Driver, Figures
+from examples.capacity_service.replay.reads import Reads
 
 __all__ = ["replay"]
 
-BOOKINGS_FILE = Path(__file__).with_name("data") / "hotel_bookings.csv.gz"
+BOOKINGS_FILE = Path(__file__).parents[1] / "data" / "hotel_bookings.csv.gz"
 PERCENTILES = (50.0, 90.0, 99.0, 99.9, 100.0)
 PROGRESS_INTERVAL_S = 0.2
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.capacity_service.hints import SERVED_BY_HEADER
+from examples.capacity_service.http.hints import SERVED_BY_HEADER
 
 __all__ = ["content_security_policy", "cors_headers", "is_own_page", "page_pass"]
 

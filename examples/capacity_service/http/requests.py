@@ -17,6 +17,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from actorkit.problems import Problem
 from examples.capacity_service.domain import PoolChange
+from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN, TIME_WORDS, parse_time, restore_plus
 from examples.capacity_service.ids import (
     ID_PATTERN,
     ID_WORDS,
@@ -24,7 +25,6 @@ from examples.capacity_service.ids import (
     RESERVATION_WORDS,
     split_full_id,
 )
-from examples.capacity_service.times import TIME_MAX_CHARS, TIME_PATTERN, TIME_WORDS, parse_time, restore_plus
 from examples.capacity_service.views import Filter
 
 __all__ = [

@@ -19,9 +19,8 @@ from examples.capacity_service.answers import (
     ReserveAllAnswer,
     ReserveAnswer,
 )
-from examples.capacity_service.hints import NODE_TOKEN_PATTERN, OWNER_HEADER, SERVED_BY_HEADER
-from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
-from examples.capacity_service.requests import (
+from examples.capacity_service.http.hints import NODE_TOKEN_PATTERN, OWNER_HEADER, SERVED_BY_HEADER
+from examples.capacity_service.http.requests import (
     AvailabilityRequest,
     PoolRequest,
     ReleaseAllRequest,
@@ -29,8 +28,9 @@ from examples.capacity_service.requests import (
     ReserveAllRequest,
     ReserveRequest,
 )
-from examples.capacity_service.times import TIME_MAX_CHARS, TIME_PATTERN
-from examples.capacity_service.tokens import TOKEN_PATTERN
+from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN
+from examples.capacity_service.http.tokens import TOKEN_PATTERN
+from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 
 __all__ = ["document"]
 

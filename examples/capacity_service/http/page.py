@@ -21,8 +21,8 @@ from actorkit.operations import members_of
 from actorkit.readmodel import Changes, View, between
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.hints import node_token
-from examples.capacity_service.page_access import content_security_policy, page_pass
+from examples.capacity_service.http.hints import node_token
+from examples.capacity_service.http.page_access import content_security_policy, page_pass
 
 __all__ = ["FILES", "PageState", "serve_file"]
 

@@ -31,15 +31,14 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     age_ms,
 )
-from examples.capacity_service.deprecated import TRAFFIC, Traffic
 from examples.capacity_service.domain import PoolNotFound
 from examples.capacity_service.entity import Pool, describe
-from examples.capacity_service.hints import OWNER_HEADER, SERVED_BY_HEADER, node_token
-from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
-from examples.capacity_service.openapi import document
-from examples.capacity_service.page import FILES, PageState, serve_file
-from examples.capacity_service.page_access import cors_headers, is_own_page
-from examples.capacity_service.requests import (
+from examples.capacity_service.http.deprecated import TRAFFIC, Traffic
+from examples.capacity_service.http.hints import OWNER_HEADER, SERVED_BY_HEADER, node_token
+from examples.capacity_service.http.openapi import document
+from examples.capacity_service.http.page import FILES, PageState, serve_file
+from examples.capacity_service.http.page_access import cors_headers, is_own_page
+from examples.capacity_service.http.requests import (
     AvailabilityRequest,
     Body,
     PoolRequest,
@@ -48,9 +47,17 @@ from examples.capacity_service.requests import (
     ReserveAllRequest,
     ReserveRequest,
 )
-from examples.capacity_service.streams import STREAMS, changes, end_streams
-from examples.capacity_service.times import parse_time, restore_plus, to_us
-from examples.capacity_service.tokens import BearerTokens, Token, TokenError, decode_writes, encode_token, encode_writes
+from examples.capacity_service.http.streams import STREAMS, changes, end_streams
+from examples.capacity_service.http.times import parse_time, restore_plus, to_us
+from examples.capacity_service.http.tokens import (
+    BearerTokens,
+    Token,
+    TokenError,
+    decode_writes,
+    encode_token,
+    encode_writes,
+)
+from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
 from examples.capacity_service.views import RecentAnswers
 
 __all__ = ["Calls", "Stage", "application"]

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import aiohttp
 import msgspec
 
-from examples.capacity_service.hints import OWNER_HEADER, SERVED_BY_HEADER, OwnerHints
+from examples.capacity_service.http.hints import OWNER_HEADER, SERVED_BY_HEADER, OwnerHints
 
 __all__ = [
     "AvailabilityAnswer",

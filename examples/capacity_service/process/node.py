@@ -16,12 +16,12 @@ from aiohttp import web
 from actorkit import ActorSystem, SystemSettings
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
-from examples.capacity_service.deprecated import add_routes
 from examples.capacity_service.entity import Pool, PoolSettings
-from examples.capacity_service.files import read_text
-from examples.capacity_service.http import Stage, application
-from examples.capacity_service.settings import Address, NodeSettings
-from examples.capacity_service.tokens import BearerTokens
+from examples.capacity_service.http.deprecated import add_routes
+from examples.capacity_service.http.routes import Stage, application
+from examples.capacity_service.http.tokens import BearerTokens
+from examples.capacity_service.process.files import read_text
+from examples.capacity_service.process.settings import Address, NodeSettings
 
 __all__ = ["CannotStart", "Node", "run_until_signal"]
 

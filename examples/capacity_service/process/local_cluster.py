@@ -13,8 +13,8 @@ from pathlib import Path
 from urllib.parse import quote
 
 from actorkit.journal.urls import redact
-from examples.capacity_service.program import IN_A_CLONE, Program
-from examples.capacity_service.settings import Address
+from examples.capacity_service.process.program import IN_A_CLONE, Program
+from examples.capacity_service.process.settings import Address
 
 __all__ = ["run_local_cluster"]
 

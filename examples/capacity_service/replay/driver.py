@@ -13,8 +13,8 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
-from examples.capacity_service.bookings import Command, Outcome, PoolFigures, Recomputation, requests_of
-from examples.capacity_service.replay_client import (
+from examples.capacity_service.replay.bookings import Command, Outcome, PoolFigures, Recomputation, requests_of
+from examples.capacity_service.replay.client import (
     AvailabilityAnswer,
     PoolAnswer,
     ReleaseAllAnswer,
@@ -24,7 +24,7 @@ from examples.capacity_service.replay_client import (
     Response,
     ServiceClient,
 )
-from examples.capacity_service.replay_reads import AvailabilityBody, Reads
+from examples.capacity_service.replay.reads import AvailabilityBody, Reads
 
 __all__ = ["DIFFERENCES_KEPT", "Driver", "Figures"]
 

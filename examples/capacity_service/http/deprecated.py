@@ -17,8 +17,8 @@ from prometheus_client.registry import Collector
 from actorkit import ActorSystem
 from actorkit.operations import NodeMetrics, members_of, shards_of
 from actorkit.problems import Problem
-from examples.capacity_service.streams import STREAMS
-from examples.capacity_service.tokens import BearerTokens
+from examples.capacity_service.http.streams import STREAMS
+from examples.capacity_service.http.tokens import BearerTokens
 
 __all__ = ["TRAFFIC", "Traffic", "add_routes", "warn"]
 

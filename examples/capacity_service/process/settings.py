@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from examples.capacity_service.files import read_text
+from examples.capacity_service.process.files import read_text
 
 __all__ = ["Address", "NodeSettings", "Seconds", "option", "parse_address", "read_config"]
 

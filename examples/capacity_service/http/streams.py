@@ -16,7 +16,7 @@ from actorkit.errors import Overloaded
 from actorkit.readmodel import Change, Changes
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.requests import parse_query
+from examples.capacity_service.http.requests import parse_query
 
 __all__ = ["STREAMS", "changes", "end_streams"]
 

@@ -21,12 +21,12 @@ from actorkit import logs
 from actorkit import run as run_loop
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
-from examples.capacity_service.deprecated import warn
-from examples.capacity_service.local_cluster import run_local_cluster
-from examples.capacity_service.node import CannotStart, Node, run_until_signal
-from examples.capacity_service.program import IN_A_CLONE, Program
-from examples.capacity_service.replay import replay
-from examples.capacity_service.settings import NodeSettings, Seconds, option, parse_address, read_config
+from examples.capacity_service.http.deprecated import warn
+from examples.capacity_service.process.local_cluster import run_local_cluster
+from examples.capacity_service.process.node import CannotStart, Node, run_until_signal
+from examples.capacity_service.process.program import IN_A_CLONE, Program
+from examples.capacity_service.process.settings import NodeSettings, Seconds, option, parse_address, read_config
+from examples.capacity_service.replay.command import replay
 
 _JOURNAL_HELP = (
     "The journal's URL: sqlite:///RELATIVE, sqlite:////ABSOLUTE or postgresql://HOST/DATABASE. Nodes with the same "

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from examples.capacity_service.replay_client import ServiceClient, ShownAnswer
+from examples.capacity_service.replay.client import ServiceClient, ShownAnswer
 
 __all__ = ["AvailabilityBody", "Reads", "Unanswered"]
 

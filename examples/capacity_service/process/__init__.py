@@ -1,0 +1,1 @@
+"""Runs the service as a process: options, start and shutdown. Start reading at ``node``."""
