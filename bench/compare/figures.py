@@ -51,7 +51,9 @@ def peak_pairs(result: Result, shape: str, side: str = "baseline", by: str = "ow
 
 
 def service_pairs(case: Result, side: str, peer: str) -> list[Pair]:
-    """The requests a second of one of the service's deployments and of its peer, in each interleaved round."""
+    """The rates of one of the service's sides and of a peer, in each interleaved round. Empty unless both ran."""
+    if not {side, peer} <= case["sides"].keys():
+        return []
     return _pairs(case["sides"][side], case["sides"][peer])
 
 

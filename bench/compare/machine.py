@@ -14,6 +14,7 @@ from typing import Any
 
 import psutil
 
+import actorkit
 from bench.compare.environments import ROOT
 
 
@@ -41,11 +42,19 @@ def file_system(directory: Path) -> str:
     return max(reversed(mounts), key=lambda each: len(each.mountpoint)).fstype if mounts else "unknown"
 
 
+def _release() -> str:
+    """actorkit's version, with ``+dev`` if the changelog lists changes since that release."""
+    if re.search(r"^## Unreleased\s+(###|-)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE):
+        return f"{actorkit.__version__}+dev"
+    return actorkit.__version__
+
+
 def describe(directory: Path) -> dict[str, Any]:
     """The hardware, the disk under ``directory``, and how busy the machine is just before the measurement."""
     commit = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True).stdout
     return {
         "date": datetime.now(UTC).date().isoformat(),
+        "release": _release(),
         "commit": commit.strip() or "unknown",
         "processor": _processor(),
         "cores": os.cpu_count(),

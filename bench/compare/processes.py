@@ -9,7 +9,7 @@ import select
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -65,6 +65,15 @@ def family_cpu_s(pid: int) -> float:
     return total_s
 
 
+def cpu_s_by_pid(pids: Iterable[int]) -> dict[int, float]:
+    """The CPU time of each of these processes that still exists."""
+    times_s = {}
+    for pid in pids:
+        with suppress(psutil.NoSuchProcess):
+            times_s[pid] = sum(psutil.Process(pid).cpu_times()[:2])
+    return times_s
+
+
 def program_environment(directory: Path) -> dict[str, str]:
     """Has no variables of this shell, which could point a peer at a real server or change its settings."""
     return {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
@@ -103,6 +112,12 @@ class Postgres:
     def cpu_s(self) -> float:
         """The CPU time of all the server's processes so far, including those that have exited."""
         return family_cpu_s(int((self._server.data / "postmaster.pid").read_text().split()[0]))
+
+    def pids_outside(self, database: str) -> list[int]:
+        """The server's processes that work for other databases."""
+        return list(
+            map(int, self.run(database, "SELECT pid FROM pg_stat_activity WHERE datname <> current_database()"))
+        )
 
     def checkpoints(self) -> int:
         """The number of checkpoints that the server has completed."""

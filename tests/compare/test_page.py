@@ -8,7 +8,8 @@ import pytest
 from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
 from bench.compare.figures import has_lower_latency
-from bench.compare.page import METHOD_PAGE, PAGE, REPORT_PAGE, write_page
+from bench.compare.page import METHOD_PAGE, PAGE, README, REPORT_PAGE, write_page
+from bench.compare.page.readme import BEGIN, END, with_figures
 
 pytestmark = pytest.mark.thorough
 
@@ -25,7 +26,7 @@ def light(p50_ms, p99_ms, slowest_ms=20):
 @pytest.mark.slow
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     write_page(json.loads(RESULTS.read_text()), tmp_path)
-    for page in (PAGE, METHOD_PAGE, REPORT_PAGE):
+    for page in (PAGE, METHOD_PAGE, README, REPORT_PAGE):
         assert (tmp_path / page).read_text() == (ROOT / page).read_text(), "run: make compare COMPARE_ARGS=--render"
     drawn = {file.name for file in (tmp_path / "docs/images").iterdir()}
     assert drawn <= {file.name for file in (ROOT / "docs/images").iterdir()}
@@ -43,10 +44,22 @@ def test_the_two_rates_of_each_published_ratio_divide_to_it():
     assert re.findall(r"\| [\d.]+ \|", summary) == [], "a ratio without its rates"
 
 
-def test_the_readme_quotes_the_ratios_of_the_page():
-    quoted = DIVISION.findall((ROOT / "README.md").read_text())
-    assert quoted
-    assert set(quoted) <= set(DIVISION.findall((ROOT / PAGE).read_text()))
+def test_the_readme_has_one_table_of_figures_which_is_that_of_the_page():
+    section = (ROOT / README).read_text().partition("## Performance")[2].partition("\n## ")[0]
+    generated = section.partition(BEGIN)[2].partition(END)[0]
+    assert generated.count("\n| --- |") == 1
+    assert section.count("\n| --- |") == 1
+    assert generated in (ROOT / PAGE).read_text()
+
+
+def test_new_figures_replace_only_the_text_between_the_markers_of_the_readme():
+    service = json.loads(RESULTS.read_text())["service"]
+    text = with_figures(f"before\n{BEGIN}\noutdated\n{END}\nafter", service)
+    assert text.startswith(f"before\n{BEGIN}\n\n|")
+    assert text.endswith(f"{END}\nafter")
+    assert "outdated" not in text
+    with pytest.raises(ValueError, match="README"):
+        with_figures(f"before\n{BEGIN}\nafter", service)
 
 
 def test_a_ratio_shows_the_rates_of_its_own_round(tmp_path):
@@ -149,7 +162,7 @@ def test_a_failure_is_slower_than_any_reply_and_neither_a_tie_nor_one_round_is_a
 def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency(tmp_path):
     pekko = with_light_rounds([light(1, 2)] * 3, [light(1, 2)] * 3)
     older = {name: value for name, value in pekko.items() if name != "light"}
-    older["machine"] = pekko["machine"] | {"date": "2020-01-02", "commit": "abc123"}
+    older["machine"] = pekko["machine"] | {"release": "0.1.0", "date": "2020-01-02", "commit": "abc123"}
     older["latency"] = pekko["latency"] | {"light": light(0.01, 0.02)}
     older["plan"] = pekko["plan"] | {"light_s": 30}
     older["peak"] = {"many": {"own": [10], "baseline": [20]}}
@@ -157,9 +170,9 @@ def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency
 
     text = write_page({"pekko": pekko, "casty": older}, tmp_path).read_text()
 
-    assert "| casty | commands | 20.0 ÷ 10.0 = **2.00** |  |  |  | 2020-01-02, abc123 |" in text
+    assert "| casty | commands | 20.0 ÷ 10.0 = **2.00** |  |  |  | 0.1.0, 2020-01-02, abc123 |" in text
     assert "| casty | 0.01 |  | 0.02 |  | 20.0 | one run of 30 s, alone |" in text
     assert "| casty | nothing (latency was not measured in rounds) |" in text
-    assert "Measured on 2020-01-02 at commit abc123: casty." in text
+    assert "Measured on 2020-01-02 with actorkit 0.1.0 at commit abc123: casty." in text
     assert "| Pekko | 20.0 ÷ 40.0 = **0.50** | 20.0 ÷ 40.0 = **0.50** |" in text
     assert "higher throughput for 64 callers, higher throughput for one caller" in text

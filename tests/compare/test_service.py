@@ -17,13 +17,14 @@ import msgspec
 import pytest
 
 from bench.compare.__main__ import RESULTS
-from bench.compare.page import METHOD_PAGE, write_page
+from bench.compare.page import METHOD_PAGE, README, write_page
 from bench.compare.processes import PeerFailed, RunningProgram
-from bench.compare.service.client import Client, Owners
+from bench.compare.service.client import Answer, Client, Owners, granted_in
 from bench.compare.service.deployments import Nodes
 from bench.compare.service.distance import way_to
 from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, requests_of, reservation
-from bench.compare.service.measuring import COSTS, SIDES, Plan
+from bench.compare.service.measuring import COSTS, Plan
+from bench.compare.service.sides import SIDES
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
 
 pytestmark = pytest.mark.thorough
@@ -37,10 +38,11 @@ def post(port, route, body, key=None):
         return response.status, json.loads(response.read())
 
 
-@pytest.fixture
-def peer(database, tmp_path):
-    """The port of the SQL service."""
-    with RunningProgram([sys.executable, "-m", "bench.compare.programs.sql_service"], database, tmp_path) as program:
+@pytest.fixture(params=["sql_service", "group_commit_service"])
+def peer(request, database, tmp_path):
+    """The port of an SQL service."""
+    command = [sys.executable, "-m", f"bench.compare.programs.{request.param}"]
+    with RunningProgram(command, database, tmp_path) as program:
         program.description()
         program.ask("connections", 8)
         yield program.port
@@ -137,6 +139,28 @@ def test_each_load_has_its_share_of_writes_and_a_new_key_for_each(load, writes, 
     assert (len({each.pool for each in reservations}) > 1) is is_spread
 
 
+@pytest.mark.parametrize(("load", "is_spread"), [("many", True), ("hot", False)])
+def test_each_reservation_of_a_batch_has_a_new_key(load, is_spread):
+    request = next(requests_of(load, 3000, batch=16))
+    items = json.loads(request.data.partition(b"\r\n\r\n")[2])["reservations"]
+    assert request.items == 16
+    assert len({item["idempotency_key"] for item in items}) == 16
+    assert (len({item["pool_id"] for item in items}) > 1) is is_spread
+
+
+def test_a_batch_counts_only_when_every_item_is_granted():
+    def answer(*statuses):
+        results = [{"status": status, "body": number} for number, status in enumerate(statuses)]
+        return Answer(200, b"", json.dumps({"results": results}).encode())
+
+    assert granted_in(answer(200, 200), 2) == [b"0", b"1"]
+    assert granted_in(answer(200, 503), 2) is None
+    assert granted_in(Answer(429, b"", b""), 2) is None
+    for wrong in (answer(200, 409), answer(200), Answer(404, b"", b"")):
+        with pytest.raises(PeerFailed):
+            granted_in(wrong, 2)
+
+
 def test_reads_do_not_repeat_a_question_that_the_service_could_have_cached():
     reads = [each.data for each in itertools.islice(requests_of("reads", 3000), 1000) if not each.is_reservation]
     assert len(reads) == 900
@@ -155,25 +179,41 @@ def test_a_hint_is_followed_once_the_owner_has_answered_under_its_token():
 
 
 def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
-    def side(*rates):
+    def side(*rates, database_us=200, **settings):
         figures = {f"{name}_cpu_us": 100 * number for number, name in enumerate(COSTS, 1)}
-        figures |= {"idle_percent": 3, "at_owner": 0.5, "retries": 1}
-        return {"rounds": [{"per_second": rate, **figures} for rate in rates]}
+        figures |= {"server_cpu_us": database_us, "idle_percent": 3, "at_owner": 0.5, "retries": 1}
+        return {"settings": settings, "rounds": [{"per_second": rate, **figures} for rate in rates]}
 
-    sides = dict(zip(SIDES, (side(200, 400), side(300, 800), side(100, 200), side(200, 400)), strict=True))
-    case = {"settings": {"processes": 2, "connections": 16}, "sides": sides}
-    distances = {"2ms": {"round_trip_ms": 2.2, "loads": dict.fromkeys(LOADS, case)}}
+    sides = {
+        "sql": side(200, 400, connections=16),
+        "grouped": side(600, 1600, database_us=25, writers=1),
+        "one": side(300, 800, database_us=50),
+        "three": side(100, 200),
+        "three-hinted": side(200, 400),
+        "grouped-batches": side(1000, 1000, writers=2),
+        "one-batches": side(2000, 2000),
+    }
+    loads = {load: {"sides": {name: sides[name] for name in SIDES if SIDES[name].runs(load)}} for load in LOADS}
+    loads["hot"]["sides"]["three"] = side(400, 400)
+    distances = {"loopback": {"round_trip_ms": 2.2, "loads": loads}}
     stored = json.loads(RESULTS.read_text())["actorkit"]
     service = stored | {"plan": asdict(Plan()), "distances": distances, "verified": 1234}
 
     text = write_page({"service": service}, tmp_path).read_text()
 
     assert text.partition("\n## ")[2].startswith("The capacity service\n")
-    ratios = "300 ÷ 200 = **1.50** | 100 ÷ 200 = **0.50** | 200 ÷ 200 = **1.00**"
-    assert f"| one hot pool, database 2 ms away | {ratios} |" in text
-    assert "| 550 (300 to 800) | 300 ÷ 200 = **1.50** (1.50 to 2.00) | 100 + 200 | 400 + 300 |" in text
+    for page in (text, (tmp_path / README).read_text()):
+        assert "| actorkit, three nodes | 150 | 200 | 400 | 150 |" in page
+        assert "| actorkit, one node, batches of 16 | 2,000 | 200 | 2,000 |  |" in page
+        assert "group commit, one node has **0.50** times the rate and needs **2.00** times the database CPU" in page
+    ratios = "300 ÷ 200 = **1.50** (1.50 to 2.00) | 300 ÷ 600 = **0.50** (0.50 to 0.50)"
+    assert f"| 550 (300 to 800) | 50.0 (50.0 to 50.0) | 100 + 400 + 300 | {ratios} |" in text
+    assert "| 2,000 ÷ 1,000 = **2.00**" in text, "batches are compared with batches"
     assert "an empty query took 2.20 ms" in text
-    assert text.count("faster than three nodes (many pools, database 2 ms away; ") == 1
-    assert "faster than one node" not in text
-    assert "| `processes=2`, `connections=16` | 3 | 50% / 50% | 2 / 2 / 2 / 2 |" in (tmp_path / METHOD_PAGE).read_text()
+    lost = "many pools, database on loopback; nine reads per write, database on loopback"
+    assert f"| SQL, one statement each | faster than three nodes ({lost}) |" in text
+    assert "| SQL with group commit | faster than one node (every load), " in text
+    assert "| SQL with group commit, batches of 16 | nothing |" in text
+    method = (tmp_path / METHOD_PAGE).read_text()
+    assert "| `connections=16` / `writers=1` | 3 | 50% / 50% | 2 / 2 / 2 / 2 / 2 |" in method
     assert "**The capacity service** has not been measured." in write_page({}, tmp_path).read_text()

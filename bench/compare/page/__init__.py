@@ -8,17 +8,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+from bench.compare.environments import ROOT
 from bench.compare.figures import Results, measured
 from bench.compare.page.advantages import advantages_section
 from bench.compare.page.cells import GENERATED
 from bench.compare.page.groups import group_section, large_section, recovery_section
 from bench.compare.page.jobs import jobs_section
 from bench.compare.page.method import machine_section, method_blocks
+from bench.compare.page.readme import with_figures
 from bench.compare.page.service import service_section
 from bench.compare.page.summary import summary_section
 from bench.compare.page.transfers import transfers_section
 from bench.report.section import section
 
+README = "README.md"
 PAGE = "docs/benchmarks.md"
 METHOD_PAGE = "bench/compare/README.md"
 REPORT_PAGE = "bench/report/README.md"
@@ -39,7 +42,8 @@ REPEAT = """\
 
 ```sh
 make compare                                # installs the peers into build/compare, measures, and rewrites this page
-make compare COMPARE_ARGS="service pekko"   # measures only these again, and keeps the other results
+make compare COMPARE_ARGS=service           # measures the capacity service, and also rewrites the README's table
+make compare COMPARE_ARGS="jobs pekko"      # measures only these again, and keeps the other results
 make compare COMPARE_ARGS=--quick           # a smoke run, written to build/compare/quick
 make compare COMPARE_ARGS=--render          # rewrites this page from the stored results
 ```
@@ -104,7 +108,11 @@ def write_page(results: Results, root: Path) -> Path:
     images.mkdir(parents=True, exist_ok=True)
     pages = {PAGE: _blocks(results, images), METHOD_PAGE: method_blocks(results)}
     if "figures" in results.get("report", {}):
-        pages[REPORT_PAGE] = iter([GENERATED, section(results["report"]["figures"], images, "../../docs/images")])
+        report = results["report"]
+        origin = "Measured on {date} with actorkit {release} at commit {commit}.".format(**report["machine"])
+        pages[REPORT_PAGE] = iter([GENERATED, section(report["figures"], images, "../../docs/images").rstrip(), origin])
+    if "distances" in results.get("service", {}):
+        pages[README] = iter([with_figures((ROOT / README).read_text(), results["service"])])
     for name, blocks in pages.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("\n\n".join(blocks).rstrip() + "\n")

@@ -21,7 +21,7 @@ from bench.compare.page.cells import (
 )
 from bench.compare.page.service import cases
 from bench.compare.peers import PEERS, Peer, baseline_of
-from bench.compare.service.measuring import PEER, SIDES
+from bench.compare.service.sides import SIDES
 
 
 def _measured_advantages(result: Result, ours: Result | None) -> Iterator[str]:
@@ -43,20 +43,24 @@ def _resumed_s(result: Result) -> list[float]:
     return [outage["resumed_s"] or math.inf for outage in result["outages"]]
 
 
-def _service_row(result: Result) -> list[str]:
-    found = [
-        f"faster than {SIDES[side].removeprefix('actorkit, ')} ({'; '.join(lost)})"
-        for side in SIDES
-        if side != PEER and (lost := [title for title, case in cases(result) if _loses(case, side)])
-    ]
+def _service_rows(result: Result) -> Iterator[list[str]]:
     better = (
         "Needs no framework. Reads are never stale. Processes hold no state, so any number of them can start at once."
     )
-    return [SIDES[PEER], ", ".join(found) or "nothing", better]
+    for peer in result["plan"]["sides"]:
+        if SIDES[peer].candidates:
+            yield [SIDES[peer].title, ", ".join(_service_wins(result, peer)) or "nothing", better]
 
 
-def _loses(case: Result, side: str) -> bool:
-    return ratio(median_pair(service_pairs(case, side, PEER))) < 1
+def _service_wins(result: Result, peer: str) -> Iterator[str]:
+    for name, side in SIDES.items():
+        pairs = {title: service_pairs(case, name, peer) for title, case in cases(result)}
+        ratios = {title: ratio(median_pair(own)) for title, own in pairs.items() if own}
+        won = [title for title, value in ratios.items() if value < 1]
+        if won and peer in side.rivals:
+            if len(won) == len(ratios):
+                won = ["every load"]
+            yield f"faster than {side.title.removeprefix('actorkit, ')} ({'; '.join(won)})"
 
 
 def advantages_section(results: Results) -> Iterator[str]:
@@ -77,7 +81,9 @@ def advantages_section(results: Results) -> Iterator[str]:
             found += " (latency was not measured in rounds)"
         return [peer.title, found, peer.better]
 
-    rows = [_service_row(results["service"])] if "distances" in results.get("service", {}) else []
+    rows = []
+    if "distances" in results.get("service", {}):
+        rows += _service_rows(results["service"])
     yield table(
         ["", "in these measurements, against pure Python", "by design"],
         rows + [cells(peer) for peer in PEERS if peer.better],

@@ -47,11 +47,11 @@ def cpu(result: Result, shape: str, side: str) -> str:
 
 def measured_on(result: Result, versions: dict[str, str]) -> str:
     return (
-        "Measured on {date} at commit {commit}, on {cores} cores of {processor} with a disk sync of {sync_ms:g} ms. "
-        "Versions: {versions}, PostgreSQL {server}."
+        "Measured on {date} with actorkit {release} at commit {commit}, on {cores} cores of {processor} with a disk "
+        "sync of {sync_ms:g} ms. Versions: {versions}, PostgreSQL {server}."
     ).format(
         **result["machine"],
-        versions=", ".join(f"{name} {value}" for name, value in versions.items()),
+        versions=", ".join(f"{name} {value}" for name, value in versions.items() if name != "actorkit"),
         server=result["postgres"]["server_version"],
     )
 
@@ -61,4 +61,4 @@ def settings_of(settings: Result) -> str:
 
 
 def origin(result: Result) -> str:
-    return "{date}, {commit}".format(**result["machine"])
+    return "{release}, {date}, {commit}".format(**result["machine"])

@@ -92,7 +92,8 @@ def _latency_under_load(rows: plots.Rows) -> str:
 def _origins(rows: plots.Rows) -> str:
     titles: dict[str, list[str]] = {}
     for peer, result in rows:
-        titles.setdefault("on {date} at commit {commit}".format(**result["machine"]), []).append(peer.title)
+        when = "on {date} with actorkit {release} at commit {commit}".format(**result["machine"])
+        titles.setdefault(when, []).append(peer.title)
     if len(titles) == 1:
         return f"Measured {next(iter(titles))}."
     return " ".join(f"Measured {when}: {'; '.join(names)}." for when, names in titles.items())
@@ -176,3 +177,4 @@ def recovery_section(rows: plots.Rows, images: Path) -> Iterator[str]:
 
     head = ["", "resumes after, s", "longest wait, s", "failed requests", "acknowledged and found stored"]
     yield table(head, (list(cells(*row)) for row in rows))
+    yield _origins(rows)

@@ -6,27 +6,54 @@ from collections.abc import Iterator
 from statistics import median
 
 from bench.compare.figures import Result, number, service_pairs
-from bench.compare.page.cells import division, division_and_range, measured_on, settings_of, spread, table
+from bench.compare.page.cells import division_and_range, measured_on, settings_of, spread, table
 from bench.compare.service.loads import LOADS, POOLS_PER_REGION
-from bench.compare.service.measuring import CONNECTIONS, PEER, SIDES
+from bench.compare.service.sides import BATCH, CONNECTIONS, SIDES
 
 DISTANCES = {"loopback": "database on loopback", "2ms": "database 2 ms away"}
-OURS = [side for side in SIDES if side != PEER]
 
 INTRODUCTION = """\
 [The capacity service](../examples/capacity_service/README.md) sells units of pools over HTTP, and never oversells. It
-runs with its default settings, on one node and on three. [Its peer](../bench/compare/programs/sql_service.py) is the
-same service without actorkit: aiohttp and asyncpg, with one SQL statement for a reservation and an indexed query for
-availability. The peer runs with the numbers of processes and connections that were fastest under each load.
+runs with its default settings, on one node and on three. Its two peers are the same service in aiohttp and asyncpg,
+without actorkit. [The first](../bench/compare/programs/sql_service.py) runs one SQL statement for each reservation.
+[The second](../bench/compare/programs/group_commit_service.py) has its own group commit: all waiting reservations share
+one statement. Each peer runs with the numbers of processes and connections that were fastest under each load.
 
 {callers} callers each send a request as soon as they have the last answer, and every reservation has an idempotency
 key. They reserve in any of {pools:,} pools, or all in one hot pool, or read the availability of {region} pools nine
 times for each reservation. With the owner hint, a caller sends each reservation to the node that owns the pool.
-actorkit answers reads from memory, which can lag behind the writes of other nodes. The peer reads the database.
+Batches of {batch} go to `/rpc/reserve-each` from fewer callers, so {callers} reservations are still in flight.
 
-Each cell divides actorkit's requests per second by the peer's, in the median pair of {rounds} alternating rounds. Above
-one, actorkit is faster. All nodes, the database and the callers share {cores} cores, so three nodes show the cost of a
-cluster, and not what three machines can do."""
+You can add nodes more easily than database servers, so the table gives the database's CPU time beside the rates.
+All nodes, the database and the callers share {cores} cores. Three nodes therefore show the cost of a cluster, and not
+what three machines can do."""
+
+GROUP_COMMIT = """\
+### What group commit in SQL does, and what it cannot do
+
+Shared commits save database CPU, and they need no framework. The second peer never oversells, answers a repeated key
+as it did the first time, shares commits in a hot pool, and runs as several processes. If your rule is one counter, it
+is a good design. Its limits are these:
+
+| | SQL with group commit | actorkit |
+| --- | --- | --- |
+| the rule | is SQL, written twice: for one reservation, and for the sum of many | is one Python method |
+| releases, holds and other commands | are missing; each needs its own statements | share the same commits |
+| a pool that cannot grant all waiting reservations | runs them again, one by one | decides each in memory |
+| a repeated key | rolls back the shared statement; all its reservations run again, one by one | rolls nothing back |
+| a rejected key | is forgotten, so a late copy of the request can succeed | gets the same rejection again |
+| history | is one row for each reservation | is an event for every change |
+| availability | is a query of the database, and is never stale | is read from memory, and can lag behind other nodes |
+
+More SQL could lift most of these limits. The measured loads have no rejections and no repeated keys, so they are the
+peer's best case. [Its tests](../tests/compare/test_group_commit.py) count its commits in the other cases."""
+
+DETAILS = """\
+### Every load
+
+A rate is the median of the rounds, and parentheses hold their range. Each reservation of a batch counts as a request.
+A division shows the pair of rounds with the median ratio; above one, actorkit is faster. Against group commit, batches
+are compared with batches."""
 
 METHOD = """\
 ## The capacity service
@@ -34,16 +61,20 @@ METHOD = """\
 - **Start.** The pools are created with keys, and all processes then restart, so every entity has keys from before its
   activation. They restart again for each distance. After a start, each pool takes {warm_up_each} reservations,
   during which it loads its key filter. A pool with fewer calls since its activation looks each key up in the journal.
-- **Rounds.** The four sides alternate for {rounds} rounds of {round_s:g} s per load, on one PostgreSQL server. The
-  three nodes are the same with and without the hint. Nodes idle during the rounds of the others, because a frozen node
-  would lose its leases. The table below gives the CPU that this takes from the peer's rounds.
-- **The peer** tries one and two processes, with {connections} database connections in all, for {trial_s:g} s each. The
-  fastest three run again for longer, and the winner runs the rounds. It validates requests, and answers with the same
-  fields. A unique index finds a repeated key, which gets the first answer. It keeps no history, remembers no
-  rejections, and has no metrics, access checks or consistency tokens.
+- **Rounds.** The sides alternate for {rounds} rounds of {round_s:g} s per load, on one PostgreSQL server, and for
+  {distant_rounds} rounds with the distant database. The same processes serve with and without the hint or batches.
+  Nodes idle during the rounds of the others, because a frozen node would lose its leases. The table below gives the
+  CPU that this takes.
+- **Database CPU** is that of all PostgreSQL processes during a round, without the connections of the other sides.
+  Checkpoints and vacuum count for the round in which they run, so a median leaves most of their work out.
+- **The peers** try one and two processes. The first tries {connections} database connections in all. The second tries
+  one and two group commits at once in each process (`writers`), and 16 or 64 connections for reads. Each trial lasts
+  {trial_s:g} s. The fastest three run again for longer, and the winner runs the rounds. Both validate requests, and
+  answer with the same fields. A unique index finds a repeated key, which gets the first answer. They keep no events,
+  remember no rejections, and have no metrics, access checks or consistency tokens.
 - **Reads** ask for the pools of a random region that have a random number of units left. All of them do. Questions
   hardly ever repeat, so the service's cache of whole answers does not help. actorkit searches its replicated view,
-  which can lag behind the writes of other nodes, and keeps each pool's JSON until the pool changes. The peer reads the
+  which can lag behind the writes of other nodes, and keeps each pool's JSON until the pool changes. A peer reads the
   table, so it is never stale.
 - **The callers** share one process with a minimal HTTP client. They are spread evenly over the nodes or processes, with
   one connection each. With the hint, each has a connection to every node, but still one request in flight. After
@@ -71,22 +102,68 @@ def _cpu_us(case: Result, side: str, *names: str) -> str:
     return " + ".join(f"{_middle(case, side, f'{name}_cpu_us'):,.0f}" for name in names)
 
 
+def _against_peers(case: Result) -> Iterator[str]:
+    """Divides the medians that the headline's table shows."""
+    for peer, title in (("sql", "one statement each"), ("grouped", "SQL with group commit")):
+        if peer in case["sides"]:
+            rate, cpu = (
+                number(round(_middle(case, "one", name)) / max(1, round(_middle(case, peer, name))))
+                for name in ("per_second", "server_cpu_us")
+            )
+            yield f"Against {title}, one node has **{rate}** times the rate and needs **{cpu}** times the database CPU."
+
+
+def headline(result: Result) -> Iterator[str]:
+    """The table that leads the page and the README. It has each side's rate under each load once."""
+    loads = result["distances"]["loopback"]["loads"]
+
+    def cell(load: str, side: str, name: str) -> str:
+        if side not in loads[load]["sides"]:
+            return ""
+        return f"{_middle(loads[load], side, name):,.0f}"
+
+    columns = {
+        f"reservations/s in {result['plan']['pools']:,} pools": ("many", "per_second"),
+        "database CPU for each, µs": ("many", "server_cpu_us"),
+        "reservations/s in one hot pool": ("hot", "per_second"),
+        "requests/s at nine reads per write": ("reads", "per_second"),
+    }
+    rows = (
+        [SIDES[side].title, *(cell(load, side, name) for load, name in columns.values())]
+        for side in loads["many"]["sides"]
+    )
+    yield table(["", *columns], rows)
+    yield (
+        "These are the medians of {rounds} interleaved rounds in one run of actorkit {release} ({commit}), with "
+        "PostgreSQL {server_version} on the same {cores} cores of {processor}. In {pools:,} pools:"
+    ).format_map(result["plan"] | result["machine"] | result["postgres"])
+    yield "\n".join(f"- {sentence}" for sentence in _against_peers(loads["many"]))
+
+
 def _details(distance: str, result: Result) -> Iterator[str]:
     def cells(load: str, case: Result, side: str) -> Iterator[str]:
-        yield from (LOADS[load], SIDES[side], spread([each["per_second"] for each in case["sides"][side]["rounds"]]))
-        yield "" if side == PEER else division_and_range(service_pairs(case, side, PEER))
-        yield from (_cpu_us(case, side, "service", "server"), _cpu_us(case, side, "client", "proxy"))
+        yield from (LOADS[load], SIDES[side].title)
+        yield spread([each["per_second"] for each in case["sides"][side]["rounds"]])
+        yield spread([each["server_cpu_us"] for each in case["sides"][side]["rounds"]])
+        yield _cpu_us(case, side, "service", "client", "proxy")
+        yield from [division_and_range(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
 
     yield f"With the {DISTANCES[distance]}, an empty query took {number(result['round_trip_ms'])} ms."
-    head = ["load", "", "requests/s", "÷ peer", "CPU µs each, service + server", "CPU µs each, callers + proxy"]
-    yield table(head, (list(cells(load, case, side)) for load, case in result["loads"].items() for side in SIDES))
+    head = ["load", "", "requests/s", "database CPU, µs each", "CPU µs each, service + callers + proxy"]
+    head += ["÷ one statement each", "÷ group commit"]
+    rows = (list(cells(load, case, side)) for load, case in result["loads"].items() for side in case["sides"])
+    yield table(head, rows)
 
 
 def service_section(result: Result) -> Iterator[str]:
     yield "## The capacity service"
-    yield INTRODUCTION.format(**result["plan"], region=POOLS_PER_REGION, cores=result["machine"]["cores"])
-    rows = ([title, *(division(service_pairs(case, side, PEER)) for side in OURS)] for title, case in cases(result))
-    yield table(["load", *(SIDES[side].removeprefix("actorkit, ") for side in OURS)], rows)
+    yield INTRODUCTION.format(**result["plan"], region=POOLS_PER_REGION, batch=BATCH, cores=result["machine"]["cores"])
+    yield from headline(result)
+    missing = [side.title for name, side in SIDES.items() if name not in result["plan"]["sides"]]
+    if missing:
+        yield f"This run did not measure: {'; '.join(missing)}."
+    yield GROUP_COMMIT
+    yield DETAILS
     for distance, own in result["distances"].items():
         yield from _details(distance, own)
     yield (
@@ -100,10 +177,13 @@ def service_setups(result: Result) -> Iterator[str]:
     yield METHOD.format(**result["plan"], connections=connections)
 
     def cells(title: str, case: Result) -> Iterator[str]:
-        yield from (title, settings_of(case["settings"]), f"{_middle(case, PEER, 'idle_percent'):.0f}")
+        sides = case["sides"].values()
+        yield title
+        yield " / ".join(settings_of(side["settings"]) for side in sides if side["settings"])
+        yield f"{_middle(case, 'sql', 'idle_percent'):.0f}"
         yield " / ".join(f"{_middle(case, side, 'at_owner'):.0%}" for side in ("three", "three-hinted"))
-        yield " / ".join(f"{sum(each['retries'] for each in case['sides'][side]['rounds']):,}" for side in SIDES)
+        yield " / ".join(f"{sum(each['retries'] for each in side['rounds']):,}" for side in sides)
 
-    head = ["load", "the peer's settings", "% of a core that idle nodes used in its rounds"]
+    head = ["load", "settings, by peer", "% of a core that idle nodes used in the first peer's rounds"]
     head += ["reservations sent to the owner, without / with the hint", "repeated requests, by side"]
     yield table(head, (list(cells(*case)) for case in cases(result)), figures=False)

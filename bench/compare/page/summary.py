@@ -28,7 +28,8 @@ Each cell divides actorkit's peak throughput by the peer's, both per second. Abo
 The two sides ran in alternating rounds, and a cell shows the pair of rounds with the median ratio. actorkit ran again
 beside each peer, and its rate differs widely between those runs. So divide only the two rates of one cell. In the
 later tables, a single figure is the median of the rounds, and parentheses hold their range. Each row is measured
-on its own, so the last column gives its date and the commit of actorkit."""
+on its own, so the last column gives the release of actorkit that it measured. `+dev` marks a commit between
+that release and the next."""
 
 
 def _absent(results: Results) -> Iterator[str]:
@@ -49,7 +50,7 @@ def _few_callers(results: Results) -> Iterator[str]:
     ]
     if rows:
         yield "The commands above have many callers. With fewer, fewer commands share a commit:"
-        yield table(["against", *FEW_CALLERS_SHAPES.values(), "date, commit"], rows)
+        yield table(["against", *FEW_CALLERS_SHAPES.values(), "release, date, commit"], rows)
 
 
 def summary_section(results: Results) -> Iterator[str]:
@@ -79,7 +80,7 @@ def summary_section(results: Results) -> Iterator[str]:
             for ours in (ISOLATED, SHARED)
         ]
     head = ["against", "work", "many entities or runs", "one entity", "many, with keys", "one, with keys"]
-    yield table([*head, "date, commit"], rows)
+    yield table([*head, "release, date, commit"], rows)
     yield from _few_callers(results)
     if absent := list(_absent(results)):
         yield "Missing from this page:"

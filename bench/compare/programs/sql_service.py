@@ -101,6 +101,18 @@ class Available(Struct, gc=False):
     labels: Raw
 
 
+class Outcome(Struct, gc=False):
+    """The answer to one reservation."""
+
+    status: int
+    body: dict[str, object]
+
+
+def granted(pool_id: str, id: int, quantity: int, remaining: int, version: int) -> Outcome:
+    body = {"pool_id": pool_id, "quantity": quantity, "remaining": remaining, "version": version}
+    return Outcome(200, {"reservation_id": f"{pool_id}~{id}", **body})
+
+
 def answer(value: object, status: int = 200) -> web.Response:
     return web.Response(body=encode(value), status=status, content_type="application/json")
 
@@ -130,6 +142,14 @@ class Service:
         self.in_order = asyncio.Semaphore(CONNECTIONS_MAX)
         """Limits the connections in use. The pool alone lets newcomers overtake the requests that wait."""
 
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.post("/rpc/pools", with_body(NewPool, self.create)),
+            web.post("/rpc/reserve", with_body(Reservation, self.reserve)),
+            web.post("/rpc/availability", with_body(Question, self.availability)),
+            web.get("/rpc/pools/{pool_id}", self.describe),
+        ]
+
     async def _fetch(self, query: str, *arguments: Any) -> list[asyncpg.Record]:
         async with self.in_order:
             return await self._pool.fetch(query, *arguments)
@@ -143,9 +163,14 @@ class Service:
         return answer(dict(rows[0])) if rows else answer({"detail": "There is no such pool."}, 404)
 
     async def reserve(self, request: web.Request, body: Reservation) -> web.Response:
-        key, pool_id = request.headers.get("Idempotency-Key"), body.pool_id
+        key = request.headers.get("Idempotency-Key")
         if key is not None and not (0 < len(key) <= KEY_MAX_CHARS and key.isascii()):
             return answer({"detail": f"An Idempotency-Key must have 1 to {KEY_MAX_CHARS} ASCII characters."}, 400)
+        outcome = await self.reserve_one(body, key)
+        return answer(outcome.body, outcome.status)
+
+    async def reserve_one(self, body: Reservation, key: str | None) -> Outcome:
+        pool_id = body.pool_id
         try:
             rows = await self._fetch(RESERVE, pool_id, key, body.quantity)
         except asyncpg.UniqueViolationError:
@@ -153,13 +178,11 @@ class Service:
         rows = rows or await self._fetch(EARLIER, pool_id, key)
         if not rows:
             if await self._fetch(DESCRIBE, pool_id):
-                return answer({"detail": "Too little capacity remains."}, 409)
-            return answer({"detail": "There is no such pool."}, 404)
-        id, quantity, remaining, version = rows[0]
-        if quantity != body.quantity:
-            return answer({"detail": "The Idempotency-Key was used for another request."}, 422)
-        granted = {"pool_id": pool_id, "quantity": quantity, "remaining": remaining, "version": version}
-        return answer({"reservation_id": f"{pool_id}~{id}", **granted})
+                return Outcome(409, {"detail": "Too little capacity remains."})
+            return Outcome(404, {"detail": "There is no such pool."})
+        if rows[0]["quantity"] != body.quantity:
+            return Outcome(422, {"detail": "The Idempotency-Key was used for another request."})
+        return granted(pool_id, *rows[0])
 
     async def availability(self, request: web.Request, body: Question) -> web.Response:
         arguments, conditions = [body.min_remaining], ""
@@ -192,19 +215,22 @@ async def pass_json_through(connection: asyncpg.Connection) -> None:
 
 
 @asynccontextmanager
-async def start(database: str) -> AsyncIterator[Service]:
+async def connected(database: str) -> AsyncIterator[asyncpg.Pool]:
     sizes = {"min_size": 1, "max_size": CONNECTIONS_MAX, "max_inactive_connection_lifetime": 0}
     async with asyncpg.create_pool(database, init=pass_json_through, reset=no_reset, **sizes) as pool:
         await pool.execute(TABLES)
+        yield pool
+
+
+@asynccontextmanager
+async def start(database: str) -> AsyncIterator[Service]:
+    async with connected(database) as pool:
         yield Service(pool)
 
 
 async def listen(service: Service, port: int) -> None:
     app = web.Application()
-    app.router.add_post("/rpc/pools", with_body(NewPool, service.create))
-    app.router.add_post("/rpc/reserve", with_body(Reservation, service.reserve))
-    app.router.add_post("/rpc/availability", with_body(Question, service.availability))
-    app.router.add_get("/rpc/pools/{pool_id}", service.describe)
+    app.add_routes(service.routes())
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", port, backlog=1024).start()

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+import msgspec
 import uvloop
 
 from bench.compare.processes import ANSWER_MAX_S, PeerFailed
@@ -26,6 +27,39 @@ class Answer(NamedTuple):
     status: int
     head: bytes
     body: bytes
+
+
+class _Item(msgspec.Struct, gc=False):
+    status: int
+    body: msgspec.Raw
+
+
+class _Batch(msgspec.Struct):
+    results: list[_Item]
+
+
+_decode_batch = msgspec.json.Decoder(_Batch).decode
+
+
+def granted_in(answer: Answer, items: int) -> list[bytes] | None:
+    """The bodies of a batch's reservations, or ``None`` if the batch must be sent again."""
+    if answer.status in RETRIED:
+        return None
+    if answer.status != 200:
+        raise _wrong(answer.status, answer.body)
+    results = _decode_batch(answer.body).results
+    if len(results) != items:
+        raise _wrong(answer.status, answer.body)
+    for item in results:
+        if item.status in RETRIED:
+            return None
+        if item.status != 200:
+            raise _wrong(item.status, bytes(item.body))
+    return [bytes(item.body) for item in results]
+
+
+def _wrong(status: int, body: bytes) -> PeerFailed:
+    return PeerFailed(f"the service gave a wrong answer, with status {status}: {body[:300].decode()}")
 
 
 class Owners:
@@ -81,6 +115,7 @@ class Played:
     """The outcome of a series of requests, all of which have succeeded."""
 
     requests: int = 0
+    """Each reservation of a batch counts as one."""
     seconds: float = 0.0
     cpu_s: float = 0.0
     retries: int = 0
@@ -144,20 +179,34 @@ class Client:
         until_s: float,
         played: Played,
     ) -> None:
-        for data, pool, is_reservation in requests:
-            port = self._owners.port_of(pool, home) if self._follows_hints else home
-            status, head, body = await connections[port].ask(data)
-            while status in RETRIED:
+        for request in requests:
+            port = home
+            if self._follows_hints:
+                port = self._owners.port_of(request.pool, home)
+            while not self._record(request, port, await connections[port].ask(request.data), played):
                 played.retries += 1
                 await asyncio.sleep(RETRY_AFTER_S)
-                status, head, body = await connections[port].ask(data)
-            if status != 200 or (pool is None and body.count(b'"pool_id"') != POOLS_PER_REGION):
-                raise PeerFailed(f"the service gave a wrong answer, with status {status}: {body[:300].decode()}")
-            played.requests += 1
-            if is_reservation:
-                played.reservations.append(body)
-                played.at_owner += self._owners.learn(pool, port, head)
-            elif pool is not None:
-                played.pools.append(body)
             if time.perf_counter() >= until_s:
                 return
+
+    def _record(self, request: Request, port: int, answer: Answer, played: Played) -> bool:
+        """Counts a success. Returns false if the request must be sent again."""
+        if request.items:
+            bodies = granted_in(answer, request.items)
+            if bodies is None:
+                return False
+            played.requests += len(bodies)
+            played.reservations += bodies
+            return True
+        status, head, body = answer
+        if status in RETRIED:
+            return False
+        if status != 200 or (request.pool is None and body.count(b'"pool_id"') != POOLS_PER_REGION):
+            raise _wrong(status, body)
+        played.requests += 1
+        if request.is_reservation:
+            played.reservations.append(body)
+            played.at_owner += self._owners.learn(request.pool, port, head)
+        elif request.pool is not None:
+            played.pools.append(body)
+        return True

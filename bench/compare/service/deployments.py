@@ -1,4 +1,4 @@
-"""The processes that serve the loads: nodes of the capacity service, or its peer. Each has a database of its own."""
+"""The processes that serve the loads: nodes of the capacity service, or a peer. Each has a database of its own."""
 
 from __future__ import annotations
 
@@ -99,10 +99,11 @@ class Deployment(ABC):
 
 class SqlService(Deployment):
     title = "the SQL service"
+    module = "bench.compare.programs.sql_service"
 
     @contextmanager
     def running(self, database: str, processes: int) -> Iterator[None]:
-        command = [self._python, "-m", "bench.compare.programs.sql_service"]
+        command = [self._python, "-m", self.module]
         with ExitStack() as stack:
             self._programs = [
                 stack.enter_context(RunningProgram(command, database, self._directory)) for _ in range(processes)
@@ -134,6 +135,17 @@ class SqlService(Deployment):
         if rows != acknowledged:
             raise PeerFailed(f"{self.title} has {rows:,} reservations instead of {acknowledged:,}")
         return acknowledged
+
+
+class GroupCommitService(SqlService):
+    title = "the SQL service with group commit"
+    module = "bench.compare.programs.group_commit_service"
+
+    def use(self, processes: int, connections: int, writers: int = 1) -> None:
+        """Each process also gets ``writers`` connections for its group commits."""
+        super().use(processes, connections)
+        for program in self._programs:
+            program.ask("writers", writers)
 
 
 class Nodes(Deployment):

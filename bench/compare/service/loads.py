@@ -23,6 +23,8 @@ class Request(NamedTuple):
     pool: int | None = None
     """The one pool that the request is about."""
     is_reservation: bool = False
+    items: int = 0
+    """The number of reservations, if the request is a batch."""
 
 
 def post(route: bytes, body: bytes, key: bytes | None = None) -> bytes:
@@ -43,6 +45,11 @@ def reservation(pool: int, key: bytes | None = None) -> Request:
     return Request(post(b"reserve", b'{"pool_id":"p%d","quantity":1}' % pool, key or new_key()), pool, True)
 
 
+def reservations(pools: list[int]) -> Request:
+    items = [b'{"pool_id":"p%d","quantity":1,"idempotency_key":"%b"}' % (pool, new_key()) for pool in pools]
+    return Request(post(b"reserve-each", b'{"reservations":[%b]}' % b",".join(items)), items=len(items))
+
+
 def availability(region: int, wanted: int) -> Request:
     return Request(post(b"availability", b'{"region":"r%d","min_remaining":%d}' % (region, wanted)))
 
@@ -51,13 +58,17 @@ def description(pool: int) -> Request:
     return Request(b"GET /rpc/pools/p%d HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" % pool, pool)
 
 
-def requests_of(load: str, pools: int) -> Iterator[Request]:
+def requests_of(load: str, pools: int, batch: int = 1) -> Iterator[Request]:
     """An endless series. Every reservation has a new key."""
+    if load == "hot":
+        pools = 1
     for number in itertools.count():
         if load == "reads" and number % (READS_PER_WRITE + 1):
             yield availability(random.randrange(pools // POOLS_PER_REGION), random.randint(1, WANTED_MAX))
+        elif batch > 1:
+            yield reservations(random.choices(range(pools), k=batch))
         else:
-            yield reservation(0 if load == "hot" else random.randrange(pools))
+            yield reservation(random.randrange(pools))
 
 
 class Ledger:

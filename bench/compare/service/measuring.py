@@ -1,4 +1,4 @@
-"""Measures the capacity service and its peer in alternating rounds, for each load and each distance to the database."""
+"""Measures the capacity service and its peers in alternating rounds, for each load and distance to the database."""
 
 from __future__ import annotations
 
@@ -10,25 +10,15 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-import actorkit
 from bench.compare.peers import interpreter
 from bench.compare.plans import CHECKPOINT_TIMEOUT
-from bench.compare.processes import Postgres
-from bench.compare.service.deployments import Deployment, Nodes, SqlService
+from bench.compare.processes import Postgres, cpu_s_by_pid
+from bench.compare.service.client import Played
+from bench.compare.service.deployments import Deployment, GroupCommitService, Nodes, SqlService
 from bench.compare.service.distance import DELAYS_MS, Way, way_to
 from bench.compare.service.loads import LOADS, requests_of, reservation
+from bench.compare.service.sides import PROCESSES, SIDES
 
-PEER = "sql"
-SIDES = {
-    PEER: "aiohttp and one SQL statement",
-    "one": "actorkit, one node",
-    "three": "actorkit, three nodes",
-    "three-hinted": "actorkit, three nodes, with the owner hint",
-}
-PROCESSES = (1, 2)
-CONNECTIONS = (2, 6, 16, 32, 64)
-"""The peer tries each number of processes with each number of database connections, which they share."""
-UNTRIED = {"processes": 2, "connections": 32}
 FINALISTS = 3
 COSTS = "service", "server", "proxy", "client"
 
@@ -39,19 +29,22 @@ class Plan:
 
     pools: int = 3_000
     callers: int = 64
+    """Batches have fewer callers, so that as many reservations are in flight."""
     warm_up_each: int = 10
     """The reservations of each pool between a start and the first round: enough for it to load its key filter."""
-    trial_s: float = 0.4
-    """0 skips the peer's trials. Its finalists run again, three times as long."""
+    trial_s: float = 0.3
+    """0 skips the peers' trials. The finalists run again, three times as long."""
     lead_in_s: float = 0.5
     rounds: int = 5
-    round_s: float = 2.0
+    distant_rounds: int = 3
+    """The rounds with a delay before the database."""
+    round_s: float = 1.5
     distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
     sides: tuple[str, ...] = tuple(SIDES)
 
 
-QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, round_s=0.3)
+QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, distant_rounds=1, round_s=0.3)
 
 
 class Measurement:
@@ -62,19 +55,19 @@ class Measurement:
         self._postgres = postgres
         self._directory = directory
         place = plan.pools, python, postgres, directory
-        self._peer = SqlService(max(PROCESSES), *place)
-        cluster = Nodes(3, *place)
-        sides = {PEER: self._peer, "one": Nodes(1, *place), "three": cluster, "three-hinted": cluster}
-        self._sides: dict[str, Deployment] = {side: sides[side] for side in plan.sides}
+        self._peers = {"sql": SqlService(max(PROCESSES), *place), "grouped": GroupCommitService(max(PROCESSES), *place)}
+        deployments = {**self._peers, "one": Nodes(1, *place), "three": Nodes(3, *place)}
+        self._sides: dict[str, Deployment] = {side: deployments[SIDES[side].deployment] for side in plan.sides}
         self._deployments = list(dict.fromkeys(self._sides.values()))
 
     def run(self) -> dict[str, Any]:
-        versions = {"actorkit": actorkit.__version__}
+        versions = {}
         with self._running(Way(), alone=True):
             self._on_each(lambda each: each.create_pools())
             self._on_each(lambda each: each.check_deduplication())
-            if PEER in self._sides:
-                versions |= self._peer.versions()
+            for peer in self._peers.values():
+                if peer in self._deployments:
+                    versions |= peer.versions()
             self._on_each(lambda each: each.stop())
         distances = {name: self._at_distance(name) for name in self._plan.distances}
         with self._running(Way(), alone=True):
@@ -97,6 +90,9 @@ class Measurement:
 
     def _at_distance(self, name: str) -> dict[str, Any]:
         plan = self._plan
+        rounds = plan.rounds
+        if DELAYS_MS[name]:
+            rounds = plan.distant_rounds
         with way_to(self._postgres.port, DELAYS_MS[name], self._directory) as way:
             round_trip_ms = way.round_trip_ms(self._deployments[0].database)
             with self._running(way):
@@ -105,7 +101,7 @@ class Measurement:
                 self._on_each(self._warm_up)
                 self._on_each(lambda each: each.check_deduplication())
                 self._postgres.settle()
-                loads = {load: self._under_load(load, way) for load in plan.loads}
+                loads = {load: self._under_load(load, way, rounds) for load in plan.loads}
                 if name != plan.distances[-1]:  # The last processes are killed, for the check of durability.
                     self._on_each(lambda each: each.stop())
         return {"round_trip_ms": round_trip_ms, "loads": loads}
@@ -114,50 +110,68 @@ class Measurement:
         for _ in range(self._plan.warm_up_each):
             deployment.play(map(reservation, range(self._plan.pools)), follows_hints=True)
 
-    def _under_load(self, load: str, way: Way) -> dict[str, Any]:
-        result = self._tune_peer(load) if PEER in self._sides else {}
-        for side in self._sides:
-            self._round(side, load, way, self._plan.lead_in_s)
-        rounds: dict[str, list[dict[str, float]]] = {side: [] for side in self._sides}
-        for _ in range(self._plan.rounds):
-            for side, own in rounds.items():
-                own.append(self._round(side, load, way, self._plan.round_s))
-        for side, own in rounds.items():
-            middle = {name: median(each[name] for each in own) for name in own[0]}
+    def _under_load(self, load: str, way: Way, rounds: int) -> dict[str, Any]:
+        order = [side for side in self._sides if SIDES[side].runs(load)]
+        results = {side: self._tune(side, load) | {"rounds": []} for side in order}
+        for side in order:
+            self._use(side, results[side]["settings"])
+            self._play(side, load, self._plan.lead_in_s)
+        for _ in range(rounds):
+            for side in order:
+                self._use(side, results[side]["settings"])
+                results[side]["rounds"].append(self._round(side, load, way))
+            order.reverse()  # No side always inherits the background work of the same neighbour.
+        for side, own in results.items():
+            middle = {name: median(each[name] for each in own["rounds"]) for name in own["rounds"][0]}
             costs = " + ".join(f"{name} {middle[f'{name}_cpu_us']:.0f}" for name in COSTS)
-            note = result["settings"] if side == PEER else f"{middle['at_owner']:.0%} at the owner"
+            note = own["settings"] or f"{middle['at_owner']:.0%} with a hint from the owner"
             print(f"    {load}, {side}: {middle['per_second']:,.0f}/s, CPU µs: {costs}; {note}", flush=True)
-        return result | {"sides": {side: {"rounds": own} for side, own in rounds.items()}}
+        return {"sides": results}
 
-    def _tune_peer(self, load: str) -> dict[str, Any]:
-        """Leaves the peer with the settings that were fastest under this load."""
-        plan, best, trials = self._plan, UNTRIED, []
-        if plan.trial_s:
-            candidates = [{"processes": each, "connections": count} for each in PROCESSES for count in CONNECTIONS]
-            trials = [self._trial(load, settings, plan.trial_s) for settings in candidates]
-            leaders = sorted(trials, key=lambda trial: -trial["per_second"])[:FINALISTS]
-            finals = [self._trial(load, trial["settings"], 3 * plan.trial_s) for trial in leaders]
-            best = max(finals, key=lambda trial: trial["per_second"])["settings"]
-            trials += finals
-        self._peer.use(**best)
-        return {"settings": best, "trials": trials}
+    def _tune(self, side: str, load: str) -> dict[str, Any]:
+        """The settings that are fastest under this load, and their trials. actorkit keeps its defaults."""
+        candidates = SIDES[side].candidates
+        trial_s = self._plan.trial_s
+        if not candidates:
+            return {"settings": {}}
+        if not trial_s:
+            return {"settings": candidates[-1]}
+        trials = [self._trial(side, load, settings, trial_s) for settings in candidates]
+        leaders = sorted(trials, key=lambda trial: -trial["per_second"])[:FINALISTS]
+        finals = [self._trial(side, load, trial["settings"], 3 * trial_s) for trial in leaders]
+        best = max(finals, key=lambda trial: trial["per_second"])
+        return {"settings": best["settings"], "trials": trials + finals}
 
-    def _trial(self, load: str, settings: dict[str, int], seconds: float) -> dict[str, Any]:
-        self._peer.use(**settings)
-        requests = requests_of(load, self._plan.pools)
-        self._peer.play(requests, seconds / 5, self._plan.callers)  # Opens connections, and prepares their statements.
-        played = self._peer.play(requests, seconds, self._plan.callers)
+    def _trial(self, side: str, load: str, settings: dict[str, int], seconds: float) -> dict[str, Any]:
+        self._use(side, settings)
+        self._play(side, load, seconds / 5)  # Opens connections, and prepares their statements.
+        played = self._play(side, load, seconds)
         return {"settings": settings, "per_second": round(played.requests / played.seconds, 1)}
+
+    def _use(self, side: str, settings: dict[str, int]) -> None:
+        if settings:
+            self._peers[SIDES[side].deployment].use(**settings)
+
+    def _play(self, side: str, load: str, seconds: float) -> Played:
+        batch = SIDES[side].batch
+        requests = requests_of(load, self._plan.pools, batch)
+        callers = max(1, self._plan.callers // batch)
+        return self._sides[side].play(requests, seconds, callers, follows_hints=SIDES[side].follows_hints)
 
     def _cpu_s(self, deployment: Deployment, way: Way) -> dict[str, float]:
         idle_s = sum(each.cpu_s() for each in self._deployments if each is not deployment)
         return {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "proxy": way.cpu_s(), "idle": idle_s}
 
-    def _round(self, side: str, load: str, way: Way, seconds: float) -> dict[str, float]:
-        deployment, requests = self._sides[side], requests_of(load, self._plan.pools)
+    def _round(self, side: str, load: str, way: Way) -> dict[str, float]:
+        deployment = self._sides[side]
+        others_before = cpu_s_by_pid(self._postgres.pids_outside(deployment.database))
         before = self._cpu_s(deployment, way)
-        played = deployment.play(requests, seconds, self._plan.callers, follows_hints=side == "three-hinted")
+        played = self._play(side, load, self._plan.round_s)
         used_s = {name: now - before[name] for name, now in self._cpu_s(deployment, way).items()}
+        # Idle nodes still renew their leases. That work of the server is not this side's.
+        others_s = sum(now - others_before[pid] for pid, now in cpu_s_by_pid(others_before).items())
+        used_s["server"] -= others_s
+        used_s["idle"] += others_s
         used_s["client"] = played.cpu_s
         return {
             "per_second": round(played.requests / played.seconds, 1),
@@ -169,7 +183,7 @@ class Measurement:
 
 
 def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
-    with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="300") as postgres:
+    with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400") as postgres:
         return Measurement(plan, python, postgres, directory).run() | {"postgres": postgres.settings()}
 
 
