@@ -66,7 +66,8 @@ METHOD = """\
   Nodes idle during the rounds of the others, because a frozen node would lose its leases. The table below gives the
   CPU that this takes.
 - **Database CPU** is that of all PostgreSQL processes during a round, without the connections of the other sides.
-  Checkpoints and vacuum count for the round in which they run, so a median leaves most of their work out.
+  Checkpoints and vacuum count for the round in which they run, so a median leaves most of their work out. The
+  peers are tuned for their rate. With fewer processes or connections they can need less database CPU.
 - **The peers** try one and two processes. The first tries {connections} database connections in all. The second tries
   one and two group commits at once in each process (`writers`), and 16 or 64 connections for reads. Each trial lasts
   {trial_s:g} s. The fastest three run again for longer, and the winner runs the rounds. Both validate requests, and

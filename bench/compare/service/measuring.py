@@ -159,7 +159,8 @@ class Measurement:
         return self._sides[side].play(requests, seconds, callers, follows_hints=SIDES[side].follows_hints)
 
     def _cpu_s(self, deployment: Deployment, way: Way) -> dict[str, float]:
-        idle_s = sum(each.cpu_s() for each in self._deployments if each is not deployment)
+        idle = [pid for each in self._deployments if each is not deployment for pid in each.pids]
+        idle_s = sum(cpu_s_by_pid(idle).values())
         return {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "proxy": way.cpu_s(), "idle": idle_s}
 
     def _round(self, side: str, load: str, way: Way) -> dict[str, float]:
