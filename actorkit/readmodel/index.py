@@ -19,6 +19,7 @@ from operator import attrgetter
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from actorkit._util.unix_time import to_unix_us
+from actorkit._util.untracked import untracked
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import ANY, OneOf, Range, lacks_bound
@@ -28,6 +29,8 @@ V = TypeVar("V")
 _Presorted: TypeAlias = SortedKeys[tuple[Any, str]]
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
+_MAPPINGS: Final = (dict, Mapping)
+"""Checking for ``dict`` first is several times as fast."""
 _NOT_PRESORTED: Final[Mapping[Any, Any]] = {}
 _ABSENT: Final = object()
 """Stands for the fields of an entry that does not exist."""
@@ -41,6 +44,8 @@ _LISTED_PER_CHECK: Final = 16
 """Listing this many keys of a range costs about as much as checking whether one key is in it."""
 _CHECKED_UNPLANNED_MAX: Final = 32
 """Checking up to this many keys is faster than looking for a better plan."""
+_UNSORTED_MAX: Final = 256
+"""A term with up to this many keys sorts them only once a query needs their order."""
 _PRESORTED_MIN: Final = 32
 """Sorting fewer keys for each page is cheap enough."""
 _PRESORTED_MAX: Final = 50_000
@@ -104,7 +109,7 @@ class _Keys:
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
         self._members = set(keys)
-        self._order = SortedKeys(self._members)
+        self._order: SortedKeys[str] | None = None
         self.pages = 0
         self.changes = 0
         """The number of updates of ``presorted`` since the last page."""
@@ -112,14 +117,31 @@ class _Keys:
         """The keys in the orders by which pages have listed them. ``Indexes`` keeps them current."""
 
     def add(self, key: str) -> None:
-        if key not in self._members:
-            self._members.add(key)
+        members = self._members
+        if key in members:
+            return
+        members.add(key)
+        if self._order is not None:
             self._order.add(key)
+        elif len(members) > _UNSORTED_MAX:
+            self._sort()
 
     def discard(self, key: str) -> None:
         if key in self._members:
             self._members.remove(key)
-            self._order.remove(key)
+            if self._order is not None:
+                self._order.remove(key)
+
+    def _sort(self) -> SortedKeys[str]:
+        self._order = SortedKeys(self._members)
+        return self._order
+
+    @classmethod
+    def lasting(cls, *keys: str) -> _Keys:
+        """Create a set that an index will keep, and that the garbage collector therefore should not visit."""
+        created = cls(keys)
+        untracked(created._members)
+        return created
 
     @property
     def has(self) -> Callable[[str], bool]:
@@ -129,7 +151,9 @@ class _Keys:
         return len(self._members)
 
     def in_order(self, wanted: int) -> Iterable[str]:
-        return self._order
+        if len(self._members) <= 1:
+            return self._members
+        return self._order or self._sort()
 
     def among(self, keys: Iterable[str]) -> list[str]:
         """Return the members that are among ``keys``, in ascending order."""
@@ -143,7 +167,8 @@ class _Keys:
         return self._members
 
     def after(self, key: str | None) -> Iterator[str]:
-        return self._order.after(key)
+        order = self._order or self._sort()
+        return order.after(key)
 
 
 class _KeysInSpans:
@@ -240,12 +265,19 @@ class _ByValue:
                     [self._keys[term]] = keys.in_order(1)
             elif keys == key:
                 del self._keys[term]
-        for term in has - had:
+        self._add(key, has - had)
+
+    def add(self, key: str, value: Any) -> None:
+        """Do the work of ``put`` for a new entry."""
+        self._add(key, self.terms_of(getattr(value, self._name, _ABSENT)))
+
+    def _add(self, key: str, terms: Iterable[Any]) -> None:
+        for term in terms:
             keys = self._keys.setdefault(term, key)
             if isinstance(keys, _Keys):
                 keys.add(key)
             elif keys != key:
-                self._keys[term] = _Keys((keys, key))
+                self._keys[term] = _Keys.lasting(keys, key)
 
     def select(self, wanted: Any) -> list[_Selection]:
         """Return the selections that a key must all be in. Raises ``TypeError`` if ``wanted`` does not suit."""
@@ -267,7 +299,8 @@ class _ByValue:
         return not terms.isdisjoint(self.terms_of(value))
 
     def _terms(self, value: Any) -> set[Any]:
-        return {_term(self._field, value)} - {None}
+        term = _term(self._field, value)
+        return set() if term is None else {term}
 
     def wanted_terms(self, wanted: Any) -> list[Any]:
         if isinstance(wanted, Range):
@@ -305,11 +338,13 @@ class _ByPair(_ByValue):
         self._value = field._replace(name=f"A value of {field.name}")
 
     def _terms(self, value: Any) -> set[Any]:
-        if not isinstance(value, Mapping):
-            return set()
-        items = cast("Mapping[object, object]", value).items()
-        pairs = [(_term(self._key, name), _term(self._value, item)) for name, item in items]
-        return {pair for pair in pairs if None not in pair}
+        terms: set[Any] = set()
+        if isinstance(value, _MAPPINGS):
+            for name, item in cast("Mapping[object, object]", value).items():
+                pair = (_term(self._key, name), _term(self._value, item))
+                if None not in pair:
+                    terms.add(pair)
+        return terms
 
     def wanted_terms(self, wanted: Any) -> list[Any]:
         if not isinstance(wanted, Mapping):
@@ -330,9 +365,9 @@ class ByRange:
         self._has_times = _has_times(field)
         self.values: dict[str, Any] = {}
         self.pairs = Pairs()
-        self.unset = _Keys()
+        self.unset = _Keys.lasting()
         """The keys whose field is ``None``."""
-        self.invalid = _Keys()
+        self.invalid = _Keys.lasting()
         """The keys whose field is NaN or not of the declared type."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
@@ -340,17 +375,22 @@ class ByRange:
         new = getattr(after, self._name, _ABSENT)
         if old is new or (type(old) is type(new) and old == new and not (self._has_times and _folds_differ(old, new))):
             return
-        value = _comparable(self.field, new)
         known = self.values.pop(key, None)
         if known is not None:
-            self.pairs.remove(known, key)
+            key = self.pairs.remove(known, key)
         elif old is None:
             self.unset.discard(key)
         elif old is not _ABSENT:
             self.invalid.discard(key)
-        if value is not None:
-            self.values[key] = value
-            self.pairs.add(value, key)
+        self.add(key, after)
+
+    def add(self, key: str, value: Any) -> None:
+        """Do the work of ``put`` for a new entry."""
+        new = getattr(value, self._name, _ABSENT)
+        comparable = _comparable(self.field, new)
+        if comparable is not None:
+            self.values[key] = comparable
+            self.pairs.add(comparable, key)
         elif new is None:
             self.unset.add(key)
         elif new is not _ABSENT:
@@ -415,32 +455,32 @@ class _ByWindow:
         self.end = end.field.name
         self._starts = start.values
         self._ends = end.values
-        self._windows: dict[str, tuple[int, int]] = {}
-        """The length and the start of each key's window."""
         self._starts_by_class: dict[int, Pairs] = {}
         self._longest: dict[int, int] = {}
         """The greatest length that each group has held since it was last empty."""
 
-    def refresh(self, key: str) -> None:
-        """Index the interval of a changed entry. Call it after the indexes of its start and end fields are updated."""
+    def of(self, key: str) -> tuple[int, int] | None:
+        """Return the length and the start of a key's window, as the indexes of its two fields have them now."""
         start = self._starts.get(key)
         end = self._ends.get(key)
-        new = None
-        if start is not None and end is not None:
-            new = (max(0, end - start), start)
-        old = self._windows.get(key)
+        if start is None or end is None:
+            return None
+        return max(0, end - start), start
+
+    def refresh(self, key: str, old: tuple[int, int] | None) -> None:
+        """Replace a key's ``old`` window. Call it after the indexes of its start and end fields are updated."""
+        new = self.of(key)
         if old == new:
             return
         if old is not None:
-            length, start = self._windows.pop(key)
+            length, start = old
             length_class = length.bit_length()
             pairs = self._starts_by_class[length_class]
-            pairs.remove(start, key)
+            key = pairs.remove(start, key)
             if not pairs:
                 del self._starts_by_class[length_class]
                 del self._longest[length_class]
         if new is not None:
-            self._windows[key] = new
             length, start = new
             length_class = length.bit_length()
             if length_class not in self._starts_by_class:
@@ -502,6 +542,9 @@ def _equality_index(field: IndexedField) -> _ByValue:
 
 def _term(field: IndexedField, value: Any) -> Any:
     """Convert a value for an equality index. Return ``None`` for NaN and for a value not of the field's type."""
+    kind: object = value.__class__
+    if (kind is str or kind is int) and kind in field.kinds:
+        return value
     if not _has_field_type(field, value) or value != value:
         return None
     if not isinstance(value, datetime):
@@ -537,6 +580,12 @@ def _as_declared(field: IndexedField, wanted: Any) -> Any:
 
 def _comparable(field: IndexedField, value: Any) -> Any:
     """Convert a field's value for sorting. Return ``None`` for NaN and for a value that is not of the field's type."""
+    kind: object = value.__class__
+    if kind in field.kinds:
+        if kind is int or kind is str:
+            return value
+        if kind is datetime and value.tzinfo is UTC:
+            return to_unix_us(value)
     if not _has_field_type(field, value):
         return None
     if isinstance(value, datetime):
@@ -594,19 +643,40 @@ class Indexes(Generic[V]):
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
         """Update all indexes for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
-        if before is None and after is not None:
-            self._order.add(key)
-        elif after is None and before is not None:
+        if before is None:
+            if after is not None:
+                self._add(key, after)
+        elif after is None:
             self._order.remove(key)
-        if self._indexes and not self._indexed_alike(before, after):
-            if self._presorted and before is not None:
-                self._update_presorted(key, before, after, _Presorted.remove)
-            for index in self._indexes:
-                index.put(key, before, after)
-            if self._presorted and after is not None:
-                self._update_presorted(key, after, before, _Presorted.add)
-            for window in self._windows:
-                window.refresh(key)
+            self._change(key, before, None)
+        elif self._indexes:
+            # Most changes leave all indexed fields as they are.
+            try:
+                is_alike = self._fields_of(before) == self._fields_of(after)
+            except AttributeError:
+                is_alike = False
+            if not is_alike or (self._time_fields and self._has_other_folds(before, after)):
+                self._change(key, before, after)
+
+    def _add(self, key: str, value: V) -> None:
+        self._order.add(key)
+        for index in self._indexes:
+            index.add(key, value)
+        if self._presorted:
+            self._update_presorted(key, value, None, _Presorted.add)
+        for window in self._windows:
+            window.refresh(key, None)
+
+    def _change(self, key: str, before: V, after: V | None) -> None:
+        windows = [(window, window.of(key)) for window in self._windows]
+        if self._presorted:
+            self._update_presorted(key, before, after, _Presorted.remove)
+        for index in self._indexes:
+            index.put(key, before, after)
+        if self._presorted and after is not None:
+            self._update_presorted(key, after, before, _Presorted.add)
+        for window, old in windows:
+            window.refresh(key, old)
 
     def _update_presorted(self, key: str, value: V, other: V | None, update: Callable[[Any, Any], None]) -> None:
         """Add or remove the key for ``value``, except in the orders where ``other`` has the same terms and place."""
@@ -647,20 +717,11 @@ class Indexes(Generic[V]):
             return pairs, keys.size
         return keys.presorted.get(order), 0
 
-    def _indexed_alike(self, before: V | None, after: V | None) -> bool:
-        """Return whether all indexed fields are equal in both values. This is the fast path for most changes."""
-        if before is None or after is None:
-            return False
-        try:
-            if self._fields_of(before) != self._fields_of(after):
-                return False
-        except AttributeError:
-            return False
-        return not (self._time_fields and self._has_other_folds(before, after))
-
     def _has_other_folds(self, one: V, other: V) -> bool:
         for name in self._time_fields:
-            old = getattr(one, name, None)
+            old: Any = getattr(one, name, None)
+            if old.__class__ is datetime and old.tzinfo is UTC:
+                continue  # Only the same instant equals a time in UTC.
             new = getattr(other, name, None)
             if old is not new and old == new and _folds_differ(old, new):
                 return True

@@ -11,9 +11,11 @@ decides when that is no longer needed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from gc import is_tracked
 from types import MappingProxyType
 from typing import Any, Final, Generic, TypeVar
 
+from actorkit._util.untracked import is_sealed, untracked
 from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
@@ -22,11 +24,17 @@ from actorkit.readmodel.live_pages import Feeds
 from actorkit.readmodel.long_pages import ChangedKeys
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.totals import Totals
-from actorkit.readmodel.value_versions import sequence_of, value_version_of
+from actorkit.readmodel.value_versions import VIEW_VERSION_BITS, sequence_of, value_version_of
 
 V = TypeVar("V")
 
 _DEFAULTS: Final = ReadModelSettings()
+_DOUBTED: Final = -1
+"""The value version of an entry that a value of any version can replace."""
+_TRACKED_MAX: Final = 10_000
+"""The garbage collector visits this many entries quickly, so writes to a smaller map spend no time on untracking."""
+_new_tuple: Final[Callable[..., Any]] = tuple.__new__  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+"""Creates a named tuple in half the time of its constructor."""
 
 
 class LwwMap(Generic[V]):
@@ -45,10 +53,12 @@ class LwwMap(Generic[V]):
         ``waiting_max`` limits the number of callbacks that wait for a version, and ``subscribers_max`` limits the
         number of subscribers.
         """
-        self.view_version = view_version
+        self.view_version: Final = view_version
         """The version of the ``@published`` method."""
         self._entries: dict[str, Entry[V]] = {}
         self._value_versions: dict[str, int] = {}
+        """The value versions that do not follow from an entry, such as those of deletions and of doubted entries."""
+        self._sealed_type = indexed.type if is_sealed(indexed.type) else None
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
         """For each key, the callbacks registered with ``when``, each with the entity version that it waits for."""
         self._waiting_count = 0
@@ -78,15 +88,28 @@ class LwwMap(Generic[V]):
 
         A value of ``None`` deletes the entry.
         """
-        known = self._value_versions.get(key, -1)
-        if value_version <= known:
+        before = self._entries.get(key)
+        known = self._value_versions.get(key)
+        if known is not None:
+            if value_version <= known:
+                return False
+            del self._value_versions[key]
+        elif before is not None and value_version <= before.version << VIEW_VERSION_BITS | self.view_version:
             return False
-        self._value_versions[key] = value_version
-        version = sequence_of(value_version)
-        entry = None if value is None else Entry(value, version)
-        # An entry without a version is left from ``doubt``. A reload that finds the same entry is no change.
-        is_reloaded = self._is_reloading or (known < 0 and key in self._entries)
-        if not is_reloaded or entry != self._entries.get(key):
+        version = value_version >> VIEW_VERSION_BITS
+        if value is None or value_version != version << VIEW_VERSION_BITS | self.view_version:
+            self._value_versions[key] = value_version
+        entry: Entry[V] | None = None
+        if value is not None:
+            entry = _new_tuple(Entry, (value, version))
+            if len(self._entries) > _TRACKED_MAX:
+                if type(value) is self._sealed_type:
+                    untracked(value)
+                if not is_tracked(value):
+                    untracked(entry)
+        # A reload that finds the same entry is no change.
+        is_reloaded = self._is_reloading or known == _DOUBTED
+        if not is_reloaded or entry != before:
             self._set(key, entry)
         if key in self._waiting:
             self._wake_waiters(key, version)
@@ -105,22 +128,27 @@ class LwwMap(Generic[V]):
 
         The entries stay, but their versions are forgotten, so that a value of any version can replace them.
         """
-        self._value_versions.clear()
+        self._value_versions = dict.fromkeys(self._entries, _DOUBTED)
         self._is_reloading = True
 
     def end_reload(self) -> None:
         """End a reload, and remove the entries that have not been published again since ``begin_reload``."""
         self._is_reloading = False
-        for key in [key for key in self._entries if key not in self._value_versions]:
+        for key in [key for key, known in self._value_versions.items() if known == _DOUBTED]:
             self.remove(key)
+        self._value_versions = dict(self._value_versions)  # A dict keeps its capacity.
 
     def doubt(self, key: str) -> None:
         """Do the work of ``begin_reload`` for one key."""
-        self._value_versions.pop(key, None)
+        if key in self._entries:
+            self._value_versions[key] = _DOUBTED
+        else:
+            self._value_versions.pop(key, None)
 
     def remove_doubted(self, key: str) -> None:
         """Do the work of ``end_reload`` for one key."""
-        if key not in self._value_versions:
+        known = self._value_versions.get(key)
+        if known == _DOUBTED or (known is None and key not in self._entries):
             self.remove(key)
 
     def _set(self, key: str, entry: Entry[V] | None) -> None:
@@ -146,11 +174,15 @@ class LwwMap(Generic[V]):
 
         The result combines the entity's version and the view's version; see ``value_version_of``.
         """
-        return self._value_versions.get(key, 0)
+        known = self._value_versions.get(key)
+        if known is not None:
+            return max(0, known)
+        entry = self._entries.get(key)
+        return 0 if entry is None else value_version_of(entry.version, self.view_version)
 
     def version(self, key: str) -> int:
         """Return the highest entity version seen for a key, even if its value was deleted; 0 if there is none."""
-        return sequence_of(self._value_versions.get(key, 0))
+        return sequence_of(self.value_version(key))
 
     def find(
         self,

@@ -1,6 +1,7 @@
 """The sorted collections behind indexes. They are always in order, so no query has to wait for a large sort.
 
 Both split their members into short lists. A list is halved when it grows too long, and is dropped when it is empty.
+The lists hold only keys and scalar values, so the garbage collector need not visit them.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ from itertools import chain, islice, repeat
 from operator import itemgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+from actorkit._util.untracked import untracked
+
 _CHUNK_MAX: Final = 512
 _NODE_MAX: Final = 64
 
 _first: Final = itemgetter(0)
-_second: Final = itemgetter(1)
 
 _Pair: TypeAlias = tuple[Any, str]
 _K = TypeVar("_K", str, _Pair)
@@ -34,7 +36,8 @@ class SortedKeys(Generic[_K]):
 
     def __init__(self, keys: Iterable[_K] = ()) -> None:
         members: list[_K] = sorted(keys)
-        self._chunks: list[list[_K]] = [members[at : at + _CHUNK_MAX] for at in range(0, len(members) or 1, _CHUNK_MAX)]
+        starts = range(0, len(members) or 1, _CHUNK_MAX)
+        self._chunks: list[list[_K]] = [untracked(members[at : at + _CHUNK_MAX]) for at in starts]
         self._bounds: list[_K] = members[_CHUNK_MAX::_CHUNK_MAX]
         """For each chunk but the first, the least key that belongs in it."""
 
@@ -90,7 +93,7 @@ class Pairs:
     __slots__ = ("_root",)
 
     def __init__(self) -> None:
-        self._root: _Node = _Leaf([])
+        self._root: _Node = _Leaf(untracked([]), untracked([]))
 
     def __len__(self) -> int:
         return self._root.size
@@ -98,15 +101,16 @@ class Pairs:
     def add(self, value: Any, key: str) -> None:
         """Add a pair whose key is in no other pair."""
         root = self._root
-        if root.add((value, key)):
-            bound, upper = root.split()
-            self._root = _Branch([root, upper], [bound])
+        if root.add(value, key):
+            (bound_value, bound_key), upper = root.split()
+            self._root = _Branch([root, upper], [bound_value], [bound_key])
 
-    def remove(self, value: Any, key: str) -> None:
-        """Remove a member."""
-        self._root.remove((value, key))
+    def remove(self, value: Any, key: str) -> str:
+        """Remove a member. Return its own key object, so that a caller who adds the key again need not keep a copy."""
+        key = self._root.remove(value, key)
         while isinstance(self._root, _Branch) and len(self._root.children) == 1:
             self._root = self._root.children[0]
+        return key
 
     def span(self, low: Any, high: Any, low_included: bool, high_included: bool) -> Span:
         """Return the pairs from ``low`` to ``high``. ``None`` is no bound. A change invalidates the span."""
@@ -118,14 +122,14 @@ class Pairs:
     def walk(self, first: int, last: int, after: _Pair | None, *, descending: bool) -> Iterator[str]:
         """Iterate over the keys from position ``first`` up to ``last``, or back. Start beyond the pair ``after``."""
         if after is not None and descending:
-            last = min(last, self._root.rank(after, after_equal=False, key=None))
+            last = min(last, self._root.rank(*after, after_equal=False))
         elif after is not None:
-            first = max(first, self._root.rank(after, after_equal=True, key=None))
+            first = max(first, self._root.rank(*after, after_equal=True))
         if descending:
             runs = self._root.runs(self._root.size - last, reversed)
         else:
             runs = self._root.runs(first, iter)
-        return map(_second, islice(chain.from_iterable(runs), max(0, last - first)))
+        return islice(chain.from_iterable(runs), max(0, last - first))
 
 
 class Span:
@@ -146,7 +150,7 @@ def keys_of(spans: Iterable[Span]) -> list[str]:
     """Return the keys of ``spans``, in any order."""
     keys: list[str] = []
     for span in spans:
-        span.root.cover(span.first, span.last, keys, None)
+        span.root.cover(span.first, span.last, keys, None, False)
     return keys
 
 
@@ -158,7 +162,7 @@ def keys_in_order(spans: Iterable[Span], *, lazily: bool) -> Iterable[str]:
     loose: list[str] = []
     nodes: list[_Node] = []
     for span in spans:
-        span.root.cover(span.first, span.last, loose, nodes if lazily else None)
+        span.root.cover(span.first, span.last, loose, nodes if lazily else None, True)
     loose.sort()
     if not nodes:
         return loose
@@ -186,67 +190,103 @@ def _merged(sources: list[_Heads]) -> Iterator[str]:
         yield key
 
 
-class _Leaf:
-    __slots__ = ("_keys", "_pairs", "least", "size")
+def _rank(values: list[Any], keys: list[str], value: Any, key: str | None, after_equal: bool) -> int:
+    """Find the place of a pair among the sorted pairs in two parallel lists. Without a key, compare only values."""
+    bisect = bisect_right if after_equal else bisect_left
+    if key is None:
+        return bisect(values, value)
+    return bisect(keys, key, bisect_left(values, value), bisect_right(values, value))
 
-    def __init__(self, pairs: list[_Pair]) -> None:
-        self._pairs = pairs
+
+def _place_after(values: list[Any], keys: list[str], value: Any, key: str) -> int:
+    """Do the work of ``_rank`` with ``after_equal``, in one search unless the value is already there."""
+    at = bisect_right(values, value)
+    if at and values[at - 1] == value:
+        return bisect_right(keys, key, bisect_left(values, value, 0, at), at)
+    return at
+
+
+class _Leaf:
+    """Some pairs, in two parallel lists. A tuple for each pair would take four times the memory."""
+
+    __slots__ = ("_ascending", "_keys", "_values", "least", "size")
+
+    def __init__(self, values: list[Any], keys: list[str]) -> None:
+        self._values = values
+        self._keys = keys
         self._summarize()
 
     def _summarize(self) -> None:
-        self._keys = sorted([key for _, key in self._pairs])
+        self._ascending: list[str] | None = None
+        """The keys in their own order, once a query has needed that."""
         self.size = len(self._keys)
-        self.least = self._keys[0] if self._keys else ""
+        self.least = min(self._keys, default="")
 
-    def add(self, pair: _Pair) -> bool:
+    def _sort(self) -> list[str]:
+        self._ascending = untracked(sorted(self._keys))
+        return self._ascending
+
+    def add(self, value: Any, key: str) -> bool:
         """Add a pair, and return whether this node must be split."""
-        insort(self._pairs, pair)
-        insort(self._keys, pair[1])
-        self.least = self._keys[0]
+        at = _place_after(self._values, self._keys, value, key)
+        self._values.insert(at, value)
+        self._keys.insert(at, key)
+        if self._ascending is not None:
+            insort(self._ascending, key)
+        if key < self.least or not self.size:
+            self.least = key
         self.size += 1
         return self.size > _NODE_MAX
 
-    def remove(self, pair: _Pair) -> None:
-        del self._pairs[bisect_left(self._pairs, pair)]
-        del self._keys[bisect_left(self._keys, pair[1])]
-        self.least = self._keys[0] if self._keys else ""
+    def remove(self, value: Any, key: str) -> str:
+        at = _place_after(self._values, self._keys, value, key) - 1
+        del self._values[at]
+        key = self._keys.pop(at)
+        if self._ascending is not None:
+            del self._ascending[bisect_left(self._ascending, key)]
+        if key is self.least:
+            self.least = min(self._keys, default="")
         self.size -= 1
+        return key
 
     def split(self) -> tuple[_Pair, _Node]:
         """Move the upper half to a new node. Return the least pair that belongs in that node, and the node."""
-        upper = _cut(self._pairs)
+        values = _cut(self._values)
+        keys = _cut(self._keys)
         self._summarize()
-        return upper[0], _Leaf(upper)
+        return (values[0], keys[0]), untracked(_Leaf(values, keys))
 
-    def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
-        """Count the pairs whose ``key`` is below ``value``, and with ``after_equal`` also those where it is equal."""
-        bisect = bisect_right if after_equal else bisect_left
-        return bisect(self._pairs, value, key=key)
+    def rank(self, value: Any, key: str | None = None, *, after_equal: bool) -> int:
+        """Count the pairs below a value or a pair, and with ``after_equal`` also those that are equal to it."""
+        return _rank(self._values, self._keys, value, key, after_equal)
 
-    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:
-        """Return the pairs leaf by leaf, without the first ones in that direction."""
-        return [islice(direction(self._pairs), skipped, None)]
+    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[str]]:
+        """Return the keys leaf by leaf, without the first ones in that direction."""
+        return [islice(direction(self._keys), skipped, None)]
 
-    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
+    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None, will_sort: bool) -> None:
         """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
-        if first <= 0 and last >= self.size:
-            loose += self._keys
+        if first > 0 or last < self.size:
+            loose += self._keys[max(0, first) : last]
+        elif will_sort:
+            loose += self._ascending or self._sort()
         else:
-            loose += [key for _, key in self._pairs[max(0, first) : last]]
+            loose += self._keys
 
     def heads(self) -> _Heads:
-        return zip(self._keys, repeat(None))
+        return zip(self._ascending or self._sort(), repeat(None))
 
 
 class _Branch:
     """An inner node, with the methods of ``_Leaf``. None of its children is empty."""
 
-    __slots__ = ("_bounds", "_heads", "_sizes", "children", "least", "size")
+    __slots__ = ("_heads", "_keys", "_sizes", "_values", "children", "least", "size")
 
-    def __init__(self, children: list[_Node], bounds: list[_Pair]) -> None:
+    def __init__(self, children: list[_Node], values: list[Any], keys: list[str]) -> None:
+        """For each child but the first, ``values`` and ``keys`` have the least pair that belongs in it."""
         self.children = children
-        self._bounds = bounds
-        """For each child but the first, the least pair that belongs in it."""
+        self._values = values
+        self._keys = keys
         self._summarize()
 
     def _summarize(self) -> None:
@@ -255,36 +295,46 @@ class _Branch:
         self.size: int = sum(self._sizes)
         self.least: str = self._heads[0][0] if self._heads else ""
 
-    def add(self, pair: _Pair) -> bool:
-        at = bisect_right(self._bounds, pair)
+    def add(self, value: Any, key: str) -> bool:
+        at = _place_after(self._values, self._keys, value, key)
         child = self.children[at]
         least = child.least
         self._sizes[at] += 1
         self.size += 1
-        if child.add(pair):
-            bound, upper = child.split()
-            self.children.insert(at + 1, upper)
-            self._bounds.insert(at, bound)
-            self._summarize()
+        if child.add(value, key):
+            self._split_child(at, least)
             return len(self.children) > _NODE_MAX
         if child.least is not least:
             self._move_head(least, child)
         return False
 
-    def remove(self, pair: _Pair) -> None:
-        at = bisect_right(self._bounds, pair)
+    def _split_child(self, at: int, former_least: str) -> None:
+        child = self.children[at]
+        (value, key), upper = child.split()
+        self.children.insert(at + 1, upper)
+        self._values.insert(at, value)
+        self._keys.insert(at, key)
+        self._sizes[at : at + 1] = [child.size, upper.size]
+        self._move_head(former_least, child)
+        insort(self._heads, (upper.least, upper))
+        self.least = self._heads[0][0]
+
+    def remove(self, value: Any, key: str) -> str:
+        at = _place_after(self._values, self._keys, value, key)
         child = self.children[at]
         least = child.least
         self._sizes[at] -= 1
         self.size -= 1
-        child.remove(pair)
+        key = child.remove(value, key)
         if not child.size:
             del self.children[at]
-            if self._bounds:
-                del self._bounds[max(0, at - 1)]
+            if self._keys:
+                del self._values[max(0, at - 1)]
+                del self._keys[max(0, at - 1)]
             self._summarize()
         elif child.least is not least:
             self._move_head(least, child)
+        return key
 
     def _move_head(self, former: str, child: _Node) -> None:
         del self._heads[bisect_left(self._heads, former, key=_first)]
@@ -294,23 +344,24 @@ class _Branch:
     def split(self) -> tuple[_Pair, _Node]:
         children = _cut(self.children)
         kept = len(self.children) - 1
-        bound, *bounds = self._bounds[kept:]
-        del self._bounds[kept:]
+        value, *values = self._values[kept:]
+        key, *keys = self._keys[kept:]
+        del self._values[kept:]
+        del self._keys[kept:]
         self._summarize()
-        return bound, _Branch(children, bounds)
+        return (value, key), _Branch(children, values, keys)
 
-    def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
-        bisect = bisect_right if after_equal else bisect_left
-        at = bisect(self._bounds, value, key=key)
-        return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal, key=key)
+    def rank(self, value: Any, key: str | None = None, *, after_equal: bool) -> int:
+        at = _rank(self._values, self._keys, value, key, after_equal)
+        return sum(self._sizes[:at]) + self.children[at].rank(value, key, after_equal=after_equal)
 
-    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:
+    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[str]]:
         for child in direction(self.children):
             if skipped < child.size:
                 yield from child.runs(max(0, skipped), direction)
             skipped -= child.size
 
-    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
+    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None, will_sort: bool) -> None:
         start = 0
         for child, size in zip(self.children, self._sizes, strict=True):
             if start >= last:
@@ -318,7 +369,7 @@ class _Branch:
             if nodes is not None and first <= start and start + size <= last:
                 nodes.append(child)
             elif first < start + size:
-                child.cover(first - start, last - start, loose, nodes)
+                child.cover(first - start, last - start, loose, nodes, will_sort)
             start += size
 
     def heads(self) -> _Heads:
@@ -330,4 +381,4 @@ def _cut(members: list[Any]) -> list[Any]:
     half = len(members) // 2
     upper = members[half:]
     del members[half:]
-    return upper
+    return untracked(upper)

@@ -117,15 +117,30 @@ class Tables:
         Values of views that this program lacks are ignored.
         """
         undecodable: list[str] = []
+        table: ViewTable | None = None
         for key, data in values.items():
-            view_end = key.find("/", key.find("/") + 1) + 1
-            table = self._by_prefix.get(key[:view_end])
-            if table is None:
-                continue
+            # Most keys belong to the same view as the one before.
+            if table is None or not key.startswith(table.prefix):
+                view_end = key.find("/", key.find("/") + 1) + 1
+                table = self._by_prefix.get(key[:view_end])
+                if table is None:
+                    continue
+            id = key.removeprefix(table.prefix)
             if data == REMOVED:
-                table.values.remove(key[view_end:])
-            elif not self._show(table, key[view_end:], value_version_in(data), data[VALUE_VERSION_BYTES:]):
+                table.values.remove(id)
+                continue
+            value_version = value_version_in(data)
+            payload = data[VALUE_VERSION_BYTES:]
+            try:
+                value = table.published.decode(payload) if payload else None
+            except ValueError:
+                self._counters.values_refused += 1
                 undecodable.append(key)
+                # After a placeholder the old value stays, until this node has computed its own.
+                if is_placeholder(value_version):
+                    continue
+                value = None
+            table.values.put(id, value_version, value)
         return undecodable
 
     def located(self, keys: Iterable[str]) -> Iterator[tuple[LwwMap[Any], str]]:
@@ -135,18 +150,6 @@ class Tables:
             table = self._by_prefix.get(f"{type}/{view}/")
             if table is not None:
                 yield table.values, id
-
-    def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> bool:
-        try:
-            shown = table.published.decode(payload) if payload else None
-        except ValueError:
-            self._counters.values_refused += 1
-            # After a placeholder the old value stays, until this node has computed its own.
-            if not is_placeholder(value_version):
-                table.values.put(id, value_version, None)
-            return False
-        table.values.put(id, value_version, shown)
-        return True
 
     def close(self) -> None:
         """Close all tables, which ends the iteration of their subscribers."""

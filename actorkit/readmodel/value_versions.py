@@ -17,22 +17,22 @@ from typing import Final
 VALUE_VERSION_BYTES: Final = 10
 """The size of an encoded value version: eight bytes for the sequence number, and two for the view version."""
 
-_VIEW_VERSION_BITS: Final = 16
+VIEW_VERSION_BITS: Final = 16
 
 
 def value_version_of(sequence: int, view_version: int) -> int:
     """Pack an entity's sequence number and a view's version into a *value version*, which orders published values."""
-    return sequence << _VIEW_VERSION_BITS | view_version
+    return sequence << VIEW_VERSION_BITS | view_version
 
 
 def sequence_of(value_version: int) -> int:
     """Extract the entity's sequence number from an integer that ``value_version_of`` has packed."""
-    return value_version >> _VIEW_VERSION_BITS
+    return value_version >> VIEW_VERSION_BITS
 
 
 def is_placeholder(value_version: int) -> bool:
     """Return whether this is the version of a stand-in for a value that could not be computed."""
-    return value_version % (1 << _VIEW_VERSION_BITS) == 0
+    return value_version % (1 << VIEW_VERSION_BITS) == 0
 
 
 def versioned(value_version: int, payload: bytes) -> bytes:

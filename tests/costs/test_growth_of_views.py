@@ -164,7 +164,8 @@ def test_deleted_entities_cost_nothing_lasting():
         for system, reader in zip(systems, stalled_readers, strict=True):
             values = system.read_model.tables.get("item", "units").values
             assert system.read_model.replicator.catalog.keys == 10
-            assert len(values._value_versions) == 10
+            assert len(values.entries) == 10
+            assert not values._value_versions
             assert len(values._log) == 0
             assert reader.ready(10) == []
         return await cold_start(cluster)

@@ -121,7 +121,7 @@ def test_nothing_is_left_of_what_has_gone(changes: list[tuple[str, Slot | None]]
     indexes: Any = values.indexes
     assert indexes._by_field["region"]._keys == {}
     assert indexes._by_field["price"].values == {}
-    assert indexes._windows[0]._windows == indexes._windows[0]._starts_by_class == indexes._windows[0]._longest == {}
+    assert indexes._windows[0]._starts_by_class == indexes._windows[0]._longest == {}
     for question in ({}, {"region": "eu"}, {"price": at_least(-9)}, {"starts_at": after(NOON), "ends_at": after(NOON)}):
         assert values.find(question) == ({}, False)
 

@@ -260,8 +260,8 @@ async def test_a_page_differs_only_if_one_of_its_entries_was_replaced() -> None:
     await asyncio.sleep(1)
     blog.put("b", Post("bob"))
     await asyncio.sleep(1)
-    blog.values.view_version += 1
-    blog.values.publish("a", 1, msgspec.structs.replace(blog.view.items()["a"].value, likes=Decimal("1.00")))
+    equal = msgspec.structs.replace(blog.view.items()["a"].value, likes=Decimal("1.00"))
+    blog.values.put("a", blog.values.value_version("a") + 1, equal)
     await asyncio.sleep(1)
     assert [str(page.entries["a"].value.likes) for page in reader.pages] == ["1.0", "1.00"]
     blog.values.close()

@@ -179,7 +179,7 @@ async def test_asking_for_an_id_does_not_make_it_one_that_the_view_shows(nodes: 
     view = restarted.view(Account.total)
     await spin_until(lambda: restarted.ready is None)
     assert dict(view.items()) == {"real": (1, 1)}
-    assert len(view._values._value_versions) == 1
+    assert not view._values._value_versions
 
 
 async def test_whoever_waits_for_a_view_leaves_nothing_behind(nodes: Nodes) -> None:

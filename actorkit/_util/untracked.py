@@ -1,0 +1,46 @@
+"""Takes single objects out of the sight of the cycle collector, as CPython does with a tuple of strings.
+
+A full collection visits every item of every tracked container, and no task runs meanwhile. For a large view that would
+take seconds. An untracked object is still freed with its last reference, but a cycle through it is never freed.
+
+No setting of the collector changes. Without ``ctypes`` or CPython's C API, objects simply stay tracked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from gc import is_tracked
+from typing import Final, TypeVar
+
+import msgspec
+
+T = TypeVar("T")
+
+
+def _find_untrack() -> Callable[[object], object]:
+    try:
+        import ctypes
+
+        # A prototype of our own leaves the shared attributes of ``pythonapi`` as they are.
+        return ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+    except (ImportError, AttributeError):
+        return lambda container: None
+
+
+_untrack: Final = _find_untrack()
+
+
+def untracked(container: T) -> T:
+    """Untrack and return a list, set, tuple or record that will never be part of a reference cycle."""
+    # The C function must not get an object of a type that the collector does not support.
+    if is_tracked(container):
+        _untrack(container)
+    return container
+
+
+def is_sealed(cls: object) -> bool:
+    """Return whether this is a record class whose decoded instances have no way to store a reference to themselves."""
+    if not isinstance(cls, msgspec.StructMeta):
+        return False
+    config = cls.__struct_config__
+    return config.frozen and not config.dict and not hasattr(cls, "__post_init__")
