@@ -21,7 +21,18 @@ import sqlalchemy as sa
 from msgspec import UNSET
 
 from actorkit.projection import Cause, Projections, ProjectionStopped, Table, key, on
-from examples.capacity_service.domain import PoolChanged, PoolCreated, Released, Reserved
+from examples.capacity_service.domain import (
+    Confirmed,
+    Expired,
+    Held,
+    PoolChanged,
+    PoolClosed,
+    PoolCreated,
+    PoolOpened,
+    Released,
+    Reserved,
+    Resized,
+)
 from examples.capacity_service.entity import Pool
 
 __all__ = ["PoolStates", "export", "run"]
@@ -49,7 +60,7 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
     reserved: int = 0
     region: str | None = None
 
-    @on(PoolCreated, PoolChanged)
+    @on(PoolCreated, PoolChanged, PoolClosed, PoolOpened)
     def changed(self, event: PoolCreated | PoolChanged, cause: Cause) -> None:
         if event.capacity is not UNSET:
             self.capacity = event.capacity
@@ -57,13 +68,21 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
             self.region = _storable(event.region)
         self._caused(cause, None, 0)
 
-    @on(Reserved)
-    def granted(self, event: Reserved, cause: Cause) -> None:
+    @on(Reserved, Held)
+    def granted(self, event: Reserved | Held, cause: Cause) -> None:
         self._caused(cause, event.part, event.quantity)
 
-    @on(Released)
-    def freed(self, event: Released, cause: Cause) -> None:
+    @on(Released, Expired)
+    def freed(self, event: Released | Expired, cause: Cause) -> None:
         self._caused(cause, event.part, -event.quantity)
+
+    @on(Confirmed)
+    def confirmed(self, event: Confirmed, cause: Cause) -> None:
+        self._caused(cause, event.part, 0)
+
+    @on(Resized)
+    def resized(self, event: Resized, cause: Cause) -> None:
+        self._caused(cause, event.part, event.difference)
 
     def _caused(self, cause: Cause, reservation: str | None, quantity: int) -> None:
         self.reserved += quantity

@@ -6,7 +6,7 @@ import math
 from datetime import datetime
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 
@@ -14,14 +14,20 @@ __all__ = [
     "UNKNOWN_AGE_MS",
     "AsOf",
     "AvailabilityAnswer",
+    "ChangeAnswer",
+    "ConfirmAllAnswer",
+    "Confirmation",
+    "HoldAnswer",
     "PoolAnswer",
     "PoolDescription",
     "PoolView",
     "ReleaseAllAnswer",
     "ReleaseAnswer",
     "ReservationAnswer",
+    "ReservationState",
     "ReserveAllAnswer",
     "ReserveAnswer",
+    "Status",
     "age_ms",
 ]
 
@@ -33,6 +39,7 @@ ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN)]
 Count = Annotated[int, Meta(ge=0)]
 Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
 Version = Annotated[int, Meta(ge=1)]
+Status = Literal["held", "unconfirmed", "released", "expired"]
 
 
 class PoolAnswer(Struct, frozen=True, gc=False):
@@ -82,6 +89,18 @@ class ReserveAnswer(Struct, frozen=True, gc=False):
     version: Version
 
 
+class HoldAnswer(ReserveAnswer, frozen=True, gc=False):
+    """A granted hold, which expires unless it is confirmed."""
+
+    expires_at: datetime
+
+
+class ChangeAnswer(ReserveAnswer, frozen=True, gc=False):
+    """A changed reservation. After a move it has a new id. Only an unconfirmed hold has `expires_at`."""
+
+    expires_at: datetime | UnsetType = UNSET
+
+
 class ReleaseAnswer(Struct, frozen=True, gc=False):
     """How much this call has released, and how much of the reservation is held after it."""
 
@@ -106,13 +125,60 @@ class ReleaseAllAnswer(Struct, frozen=True):
 
 
 class ReservationAnswer(Struct, frozen=True, gc=False):
-    """The current state of a reservation."""
+    """The current state of a reservation. Only a hold that awaits its confirmation has `expires_at`."""
 
     reservation_id: ReservationId
     pool_id: PoolId
     quantity: Quantity
     held: Count
-    status: Literal["held", "released"]
+    status: Literal["held", "released", "expired"]
+    expires_at: datetime | UnsetType = UNSET
+
+
+class ReservationState(Struct, frozen=True, gc=False):
+    """The reply of ``Pool.reservation``.
+
+    A node from before holds would drop ``expires_at``, and show a hold as permanent. It cannot read the status
+    ``unconfirmed``, so it fails instead.
+    """
+
+    reservation_id: ReservationId
+    pool_id: PoolId
+    quantity: Quantity
+    held: Count
+    status: Status
+    expires_at: datetime | None = None
+
+    def answer(self) -> ReservationAnswer:
+        status = self.status
+        if status == "unconfirmed":
+            status = "held"
+        return ReservationAnswer(
+            self.reservation_id, self.pool_id, self.quantity, self.held, status, self.expires_at or UNSET
+        )
+
+
+class Confirmation(Struct, frozen=True, gc=False):
+    """The reply of ``Pool.confirm``. The version goes into the consistency token."""
+
+    reservation_id: ReservationId
+    pool_id: PoolId
+    quantity: Quantity
+    held: Count
+    version: Version
+
+    def answer(self) -> ReservationAnswer:
+        return ReservationAnswer(self.reservation_id, self.pool_id, self.quantity, self.held, "held")
+
+
+class ConfirmAllAnswer(Struct, frozen=True):
+    """The confirmed reservations, in the order of the request."""
+
+    reservations: list[ReservationAnswer]
+
+    @classmethod
+    def of(cls, confirmations: list[Confirmation]) -> ConfirmAllAnswer:
+        return cls([each.answer() for each in confirmations])
 
 
 class AsOf(Struct, frozen=True, gc=False):
@@ -132,8 +198,9 @@ def age_ms(age_s: float) -> int:
 
 
 class AvailabilityAnswer(Struct, frozen=True):
-    """The matching pools, ordered by id; ``truncated`` says that there are more than the limit."""
+    """The matching pools, ordered by id. If `truncated` is true, send `next` as the `cursor` of the next page."""
 
     pools: list[PoolView]
     truncated: bool
     as_of: AsOf
+    next: str | UnsetType = UNSET

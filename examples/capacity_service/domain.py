@@ -1,50 +1,83 @@
-"""Pools and reservations: what has happened to a pool, what that adds up to, and what may happen next.
+"""The rules of a pool: its events, the state that they add up to, and the decisions that make new events.
 
-Everything here is a pure function of its arguments. Deciding functions look at the state and return the one event that
-the command makes, or ``None`` where there is nothing to change; every change is one event, so a pool's version grows by
-exactly one. Refusals are raised.
+A decision is a pure function of the state and its arguments. It returns one event, returns ``None`` if nothing changes,
+or raises a rejection. So each change raises the pool's version by exactly one.
 
-A released reservation is remembered for a while, so that a late retry of a reservation or of a release is recognised.
-State may depend on nothing but events, so each event carries the time before which its writer wanted released
-reservations forgotten.
+A released or expired reservation is remembered for a while, so that a late retry is recognized. The state may depend
+only on events, so they carry the time before which such reservations are forgotten.
 """
 
 from __future__ import annotations
 
-from datetime import datetime
-from typing import Any, Final
+from datetime import datetime, timedelta
+from typing import Any, Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
+from msgspec.structs import asdict, replace
 
 from actorkit import Event, State, applies
 from actorkit.errors import Rejected
-from examples.capacity_service.ids import full_id
+from examples.capacity_service.answers import Status
+from examples.capacity_service.ids import ID_WORDS, full_id, is_id
 
 __all__ = [
+    "CAPACITY_MAX",
+    "HOLD_MAX_S",
+    "LABELS_MAX",
+    "QUANTITY_MAX",
+    "TEXT_MAX_CHARS",
+    "Confirmed",
+    "Expired",
+    "Held",
+    "Hold",
     "InsufficientCapacity",
     "InvalidChange",
+    "OtherTerms",
     "PoolChange",
     "PoolChanged",
+    "PoolClosed",
     "PoolCreated",
+    "PoolEvent",
+    "PoolIsClosed",
     "PoolNotFound",
+    "PoolOpened",
     "PoolState",
     "PoolTooLarge",
     "Released",
     "Reservation",
     "ReservationConflict",
+    "ReservationExpired",
     "ReservationNotFound",
     "ReservationReleased",
     "Reserved",
+    "Resized",
+    "Terms",
+    "VersionConflict",
+    "adjust",
     "change",
+    "check_exists",
+    "check_id",
+    "check_terms",
+    "confirm",
+    "expire",
+    "expiry",
+    "find",
     "release",
     "reserve",
+    "resize",
 ]
+
+CAPACITY_MAX: Final = 1_000_000_000
+QUANTITY_MAX: Final = 1_000_000
+HOLD_MAX_S: Final = 86_400
+LABELS_MAX: Final = 32
+TEXT_MAX_CHARS: Final = 256
 
 _FORGOTTEN_PER_EVENT: Final = 100
 """Spreads the work of forgetting over several events when many releases have expired."""
 
 
-# ---------------------------------------------------------------------------------------------------------- refusals
+# -------------------------------------------------------------------------------------------------------- rejections
 
 
 class PoolNotFound(Rejected, code="pool-not-found", remembered=False):
@@ -56,19 +89,35 @@ class ReservationNotFound(Rejected, code="reservation-not-found", remembered=Fal
 
 
 class InvalidChange(Rejected, code="invalid-request", remembered=False):
-    """What was asked for does not fit what the pool is."""
+    """An argument is out of range, or would make the pool invalid."""
 
 
 class InsufficientCapacity(Rejected, code="insufficient-capacity"):
-    """Less remains than was asked for."""
+    """Fewer units remain than were requested."""
 
 
 class ReservationConflict(Rejected, code="reservation-conflict"):
-    """The client's reservation id was used before for another quantity."""
+    """The client's reservation id was used for another quantity, or only one of the two requests is a hold."""
 
 
 class ReservationReleased(Rejected, code="reservation-released"):
-    """The client's reservation id was used before, and what it held was released."""
+    """The reservation was released, or moved to another pool."""
+
+
+class ReservationExpired(Rejected, code="reservation-expired"):
+    """The hold was not confirmed in time."""
+
+
+class PoolIsClosed(Rejected, code="pool-closed"):
+    """The pool grants no more units until it is opened again."""
+
+
+class VersionConflict(Rejected, code="version-conflict"):
+    """The pool's version is not the one that the caller expects."""
+
+
+class OtherTerms(Rejected, code="other-terms"):
+    """A move has stated wrong ``Terms``. The details have the right ones."""
 
 
 class PoolTooLarge(Rejected, code="overloaded", remembered=False):
@@ -98,6 +147,14 @@ class PoolChanged(Event, name="pool-changed", omit_defaults=True):
     labels: dict[str, str] | UnsetType = UNSET
 
 
+class PoolClosed(PoolChanged, name="pool-closed"):
+    """The pool is closed, or is created closed. The fields are the other changes of the same write."""
+
+
+class PoolOpened(PoolChanged, name="pool-opened"):
+    """The pool is open again. The fields are the other changes of the same write."""
+
+
 class Reserved(Event, name="reserved"):
     """Units are held under a new reservation."""
 
@@ -115,16 +172,79 @@ class Released(Event, name="released"):
     forget_before_us: int = 0
 
 
+# A field in `Reserved` would not do: an older release would ignore it, and keep the units for ever.
+class Held(Event, name="held"):
+    """Units are held under a new reservation, which expires unless it is confirmed."""
+
+    part: str
+    quantity: int
+    expires_at: datetime
+    forget_before_us: int = 0
+
+
+class Confirmed(Event, name="confirmed"):
+    """A hold no longer expires."""
+
+    part: str
+
+
+class Expired(Event, name="expired"):
+    """A hold was not confirmed in time, and its units are free again."""
+
+    part: str
+    quantity: int
+    at_us: int
+    forget_before_us: int = 0
+
+
+class Resized(Event, name="resized"):
+    """A reservation holds more units, or fewer if the difference is negative."""
+
+    part: str
+    difference: int
+
+
+PoolEvent = (
+    PoolCreated | PoolChanged | PoolClosed | PoolOpened | Reserved | Released | Held | Confirmed | Expired | Resized
+)
+
+
 # ------------------------------------------------------------------------------------------------------------- state
 
 
+class Hold(Struct, array_like=True, gc=False):
+    """The time limit of a reservation."""
+
+    expires_at: datetime
+    outcome: Literal["", "confirmed", "expired"] = ""
+
+
 class Reservation(Struct, array_like=True, gc=False):
-    """A reservation, and the facts of its first answer, which every retry gets again."""
+    """A reservation. ``quantity``, ``remaining`` and ``version`` are its first answer, which each retry gets."""
 
     quantity: int
     held: int
     remaining: int
     version: int
+    hold: Hold | None = None
+    resized_to: int | None = None
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """The end of a hold that still awaits its confirmation, or else ``None``."""
+        if self.hold is None or self.hold.outcome or not self.held:
+            return None
+        return self.hold.expires_at
+
+    @property
+    def status(self) -> Status:
+        if self.expires_at is not None:
+            return "unconfirmed"
+        if self.held:
+            return "held"
+        if self.hold is not None and self.hold.outcome == "expired":
+            return "expired"
+        return "released"
 
 
 class PoolState(State):
@@ -139,9 +259,10 @@ class PoolState(State):
     labels: dict[str, str] = field(default_factory=dict[str, str])
     reservations: dict[str, Reservation] = field(default_factory=dict[str, Reservation])
     released: list[tuple[int, str]] = field(default_factory=list[tuple[int, str]])
-    """When (in microseconds) which reservation was released entirely, in that order."""
+    """The time in microseconds and the part of each reservation that holds nothing any more, oldest first."""
     forgotten: int = 0
-    """How many entries at the front of ``released`` are of no use any more."""
+    """The number of entries at the front of ``released`` whose reservations are forgotten."""
+    closed: bool = False
 
     @property
     def exists(self) -> bool:
@@ -174,15 +295,25 @@ class PoolState(State):
         if event.labels is not UNSET:
             self.labels = event.labels
 
+    @applies(PoolClosed)
+    def was_closed(self, event: PoolClosed) -> None:
+        self.changed(event)
+        self.closed = True
+
+    @applies(PoolOpened)
+    def was_opened(self, event: PoolOpened) -> None:
+        self.changed(event)
+        self.closed = False
+
     @applies(Reserved)
-    def granted(self, event: Reserved) -> None:
+    def granted(self, event: Reserved | Held) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
         self.reserved += event.quantity
         self.reservations[event.part] = Reservation(event.quantity, event.quantity, self.remaining, self.version)
 
     @applies(Released)
-    def freed(self, event: Released) -> None:
+    def freed(self, event: Released | Expired) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
         self.reserved -= event.quantity
@@ -190,6 +321,34 @@ class PoolState(State):
         reservation.held -= event.quantity
         if not reservation.held:
             self.released.append((event.at_us, event.part))
+
+    @applies(Held)
+    def held(self, event: Held) -> None:
+        self.granted(event)
+        self.reservations[event.part].hold = Hold(event.expires_at)
+
+    @applies(Confirmed)
+    def confirmed(self, event: Confirmed) -> None:
+        self.version += 1
+        self._end_hold(event.part, "confirmed")
+
+    @applies(Expired)
+    def expired(self, event: Expired) -> None:
+        self.freed(event)
+        self._end_hold(event.part, "expired")
+
+    @applies(Resized)
+    def resized(self, event: Resized) -> None:
+        self.version += 1
+        self.reserved += event.difference
+        reservation = self.reservations[event.part]
+        reservation.held += event.difference
+        reservation.resized_to = reservation.held
+
+    def _end_hold(self, part: str, outcome: Literal["confirmed", "expired"]) -> None:
+        hold = self.reservations[part].hold
+        assert hold is not None
+        hold.outcome = outcome
 
     def _forget(self, before_us: int) -> None:
         released, forgotten = self.released, self.forgotten
@@ -207,7 +366,7 @@ class PoolState(State):
 
 
 class PoolChange(Struct, frozen=True):
-    """What is to become of a pool: the given members; ``None`` removes an attribute."""
+    """New values for some members of a pool. ``None`` removes an attribute."""
 
     capacity: int | UnsetType = UNSET
     region: str | UnsetType | None = UNSET
@@ -216,8 +375,16 @@ class PoolChange(Struct, frozen=True):
     labels: dict[str, str] | UnsetType = UNSET
 
 
+class Terms(Struct, frozen=True):
+    """The reservation that a move creates in its target pool."""
+
+    quantity: int
+    expires_at: datetime | None
+
+
 def change(state: PoolState, wanted: PoolChange) -> PoolCreated | PoolChanged | None:
-    """Creates the pool, or changes the given members of one."""
+    """Create the pool, or change the given members."""
+    _check_members(wanted)
     starts_at = state.starts_at if wanted.starts_at is UNSET else wanted.starts_at
     ends_at = state.ends_at if wanted.ends_at is UNSET else wanted.ends_at
     if starts_at is not None and ends_at is not None and not starts_at < ends_at:
@@ -236,38 +403,93 @@ def change(state: PoolState, wanted: PoolChange) -> PoolCreated | PoolChanged | 
     return PoolChanged(**new) if new else None
 
 
+def adjust(
+    state: PoolState, wanted: PoolChange, add_capacity: int | None, if_version: int | None, closed: bool | None
+) -> PoolCreated | PoolChanged | None:
+    """Like ``change``, but it can also add capacity, require a version, and close or open the pool."""
+    if if_version is not None and if_version != state.version:
+        raise VersionConflict(f"the pool has version {state.version}, not {if_version}", version=state.version)
+    if add_capacity is not None:
+        if wanted.capacity is not UNSET:
+            raise InvalidChange("give capacity or add_capacity, not both")
+        if state.exists:
+            wanted = replace(wanted, capacity=state.capacity + add_capacity)
+    event = change(state, wanted)
+    if closed is None or closed == state.closed:
+        return event
+    members = asdict(event or PoolChanged())
+    if closed:
+        return PoolClosed(**members)
+    return PoolOpened(**members)
+
+
 def reserve(
-    state: PoolState, part: str, quantity: int, *, forget_before_us: int, reservations_max: int
-) -> Reserved | None:
-    """Grants the quantity, or nothing anew where the same reservation was granted before and holds something."""
-    if not state.exists:
-        raise PoolNotFound("there is no such pool")
+    state: PoolState,
+    part: str,
+    quantity: int,
+    *,
+    forget_before_us: int,
+    reservations_max: int,
+    expires_at: datetime | None = None,
+    now: datetime | None = None,
+) -> Reserved | Held | None:
+    """Grant the quantity, unless this repeats a reservation. For a hold, give ``expires_at`` and ``now``."""
+    _check_range("quantity", quantity, 1, QUANTITY_MAX)
+    check_exists(state)
     known = state.reservations.get(part)
     if known is not None:
-        if not known.held:
-            raise ReservationReleased("this reservation_id was released: take a new one", version=state.version)
-        if known.quantity == quantity:
-            return None
-        raise ReservationConflict(
-            f"this reservation_id was used for a quantity of {known.quantity}, not {quantity}", version=state.version
-        )
-    remaining = state.remaining
-    if quantity > remaining:
-        raise InsufficientCapacity(
-            f"{remaining} remain, {quantity} were requested",
-            remaining=remaining,
-            requested=quantity,
-            version=state.version,
-        )
+        _check_active(state, known, now)
+        _check_same(state, known, quantity, is_hold=expires_at is not None)
+        return None
+    _check_room(state, quantity)
     if _is_full(state, reservations_max, forget_before_us):
         raise PoolTooLarge(f"the pool remembers {reservations_max} reservations already")
-    return Reserved(part, quantity, _next_to_forget(state, forget_before_us))
+    if expires_at is None:
+        return Reserved(part, quantity, _next_to_forget(state, forget_before_us))
+    return Held(part, quantity, expires_at, _next_to_forget(state, forget_before_us))
+
+
+def expiry(now: datetime, hold_s: int) -> datetime:
+    """Return the end of a hold that begins now."""
+    _check_range("hold_s", hold_s, 1, HOLD_MAX_S)
+    return now + timedelta(seconds=hold_s)
+
+
+def confirm(state: PoolState, pool_id: str, part: str, now: datetime) -> Confirmed | None:
+    """Make a hold permanent. A reservation that is permanent already stays as it is."""
+    known = find(state, pool_id, part)
+    _check_active(state, known, now)
+    if known.expires_at is None:
+        return None
+    return Confirmed(part)
+
+
+def expire(state: PoolState, part: str, *, now_us: int, forget_before_us: int) -> Expired | None:
+    """Free the units of a hold, unless it was confirmed or released."""
+    known = state.reservations.get(part)
+    if known is None or known.expires_at is None:
+        return None
+    return Expired(part, known.held, now_us, _next_to_forget(state, forget_before_us))
+
+
+def resize(state: PoolState, pool_id: str, part: str, quantity: int | None, now: datetime) -> Resized | None:
+    """Let a reservation hold another quantity. Only the additional units must be available."""
+    known = find(state, pool_id, part)
+    _check_active(state, known, now)
+    if quantity is None or quantity == known.held:
+        return None
+    _check_range("quantity", quantity, 1, QUANTITY_MAX)
+    if quantity > known.held:
+        _check_room(state, quantity - known.held)
+    return Resized(part, quantity - known.held)
 
 
 def release(
     state: PoolState, pool_id: str, part: str, quantity: int | None, *, now_us: int, forget_before_us: int
 ) -> Released | None:
-    """Frees the quantity, at most what is held, and all of it where no quantity is given."""
+    """Free up to ``quantity`` units of a reservation, or all if it is ``None``."""
+    if quantity is not None:
+        _check_range("quantity", quantity, 1, QUANTITY_MAX)
     known = find(state, pool_id, part)
     if not known.held:
         return None
@@ -276,15 +498,92 @@ def release(
 
 
 def find(state: PoolState, pool_id: str, part: str) -> Reservation:
-    """The reservation, held or released."""
+    """Return a reservation that the pool remembers, whatever its status."""
     known = state.reservations.get(part)
     if known is None:
         raise ReservationNotFound(f"there is no reservation {full_id(pool_id, part)}")
     return known
 
 
+# --------------------------------------------------------------------------------------------------------------- checks
+
+
+def check_exists(state: PoolState) -> None:
+    if not state.version:
+        raise PoolNotFound("there is no such pool")
+
+
+def check_id(name: str, text: str) -> None:
+    if not is_id(text):
+        raise InvalidChange(f"{name} must be {ID_WORDS}")
+
+
+def check_terms(state: PoolState, pool_id: str, part: str, quantity: int | None, terms: Terms, now: datetime) -> None:
+    """Reject a move unless it keeps the expiry, and has the new quantity or else the units that are held."""
+    known = find(state, pool_id, part)
+    _check_active(state, known, now)
+    if quantity is None:
+        quantity = known.held
+    _check_range("quantity", quantity, 1, QUANTITY_MAX)
+    if terms != Terms(quantity, known.expires_at):
+        raise OtherTerms("repeat the move with these terms", quantity=quantity, expires_at=known.expires_at)
+
+
+def _check_range(name: str, value: int, least: int, most: int) -> None:
+    if not least <= value <= most:
+        raise InvalidChange(f"{name} must be {least} to {most:,}, not {value}")
+
+
+def _check_members(wanted: PoolChange) -> None:
+    if wanted.capacity is not UNSET:
+        _check_range("capacity", wanted.capacity, 0, CAPACITY_MAX)
+    if isinstance(wanted.region, str):
+        _check_range("the length of region", len(wanted.region), 1, TEXT_MAX_CHARS)
+    for time in (wanted.starts_at, wanted.ends_at):
+        if isinstance(time, datetime) and time.tzinfo is None:
+            raise InvalidChange("starts_at and ends_at need a time zone")
+    if wanted.labels is not UNSET:
+        _check_range("the number of labels", len(wanted.labels), 0, LABELS_MAX)
+        for name, value in wanted.labels.items():
+            check_id("a label's name", name)
+            _check_range(f"the length of the label {name}", len(value), 1, TEXT_MAX_CHARS)
+
+
+def _check_room(state: PoolState, quantity: int) -> None:
+    if state.closed:
+        raise PoolIsClosed("the pool is closed", version=state.version)
+    if quantity > state.capacity - state.reserved:
+        raise InsufficientCapacity(
+            f"{state.remaining} remain, {quantity} were requested",
+            remaining=state.remaining,
+            requested=quantity,
+            version=state.version,
+        )
+
+
+def _check_active(state: PoolState, known: Reservation, now: datetime | None) -> None:
+    """Reject a reservation that has ended. The clock decides for a hold, because its reminder can be late."""
+    expires_at = known.expires_at
+    is_overdue = expires_at is not None and now is not None and expires_at <= now
+    if known.held and not is_overdue:
+        return
+    if known.status == "released":
+        raise ReservationReleased("this reservation_id was released: take a new one", version=state.version)
+    raise ReservationExpired("this hold has expired: reserve again under a new id", version=state.version)
+
+
+def _check_same(state: PoolState, known: Reservation, quantity: int, *, is_hold: bool) -> None:
+    """Reject the second use of a reservation id, unless it is a retry."""
+    if known.quantity != quantity:
+        raise ReservationConflict(
+            f"this reservation_id was used for a quantity of {known.quantity}, not {quantity}", version=state.version
+        )
+    if is_hold != (known.hold is not None):
+        raise ReservationConflict("a reservation_id cannot be used both with and without hold_s", version=state.version)
+
+
 def _is_full(state: PoolState, reservations_max: int, forget_before_us: int) -> bool:
-    """Whether the pool is at its limit, not counting the releases that have expired."""
+    """Return whether the pool is at its limit, not counting the releases that have expired."""
     excess = len(state.reservations) - reservations_max
     if excess < 0:
         return False
@@ -294,7 +593,7 @@ def _is_full(state: PoolState, reservations_max: int, forget_before_us: int) -> 
 
 
 def _next_to_forget(state: PoolState, forget_before_us: int) -> int:
-    """The time before which the next event forgets releases: ``forget_before_us``, unless that covers too many."""
+    """Return ``forget_before_us``, or an earlier time if the next event would forget too many reservations."""
     last = state.forgotten + _FORGOTTEN_PER_EVENT - 1
     if last >= len(state.released):
         return forget_before_us

@@ -1,122 +1,150 @@
-"""The pool as a persistent actor: one writer for each pool, which decides by the rules in ``domain``."""
+"""The pool as an entity. Each command asks ``domain`` for a decision, emits the event, and builds the reply."""
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import ClassVar
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from actorkit import PersistentActor, by, by_each, by_range, by_window, command, published, query
+from examples.capacity_service import domain
 from examples.capacity_service.answers import (
+    ChangeAnswer,
+    Confirmation,
+    HoldAnswer,
     PoolAnswer,
     PoolDescription,
     PoolView,
     ReleaseAnswer,
-    ReservationAnswer,
+    ReservationState,
     ReserveAnswer,
 )
-from examples.capacity_service.domain import (
-    PoolChange,
-    PoolChanged,
-    PoolCreated,
-    PoolNotFound,
-    PoolState,
-    Released,
-    Reserved,
-    change,
-    find,
-    release,
-    reserve,
-)
+from examples.capacity_service.domain import PoolChange, PoolEvent, PoolState, Reservation, Terms
 from examples.capacity_service.ids import full_id, made_part
 
 __all__ = ["Pool", "PoolSettings", "describe"]
 
 
 class PoolSettings(Struct, frozen=True, kw_only=True):
-    """What can be set about pools."""
+    """The limits on the memory of each pool."""
 
     released_memory_s: float = 24 * 3600
-    """How long a reservation is remembered once it is released, at least. Memory: about 200 bytes each."""
+    """A released or expired reservation is remembered for at least this long. Each takes about 200 bytes."""
     reservations_max: int = 1_000_000
-    """Reservations that one pool remembers, held or released; beyond that, ``overloaded``."""
+    """The most reservations that one pool remembers. It rejects further ones as ``overloaded``."""
 
 
-class Pool(PersistentActor[PoolState, PoolCreated | PoolChanged | Reserved | Released], name="pool"):
-    """One pool. Its version is the number of its events, since each change makes one."""
+class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
+    """A limited number of units, which are never oversold. Each change is one event."""
 
     settings: ClassVar[PoolSettings] = PoolSettings()
-    """One for the process, set before the first pool is in memory. Events carry what follows from it, so that a replay
-    under another setting gives the same state."""
+    """Set this before the first pool is activated. A replay under other settings gives the same state."""
 
     @command
     def change(self, wanted: PoolChange) -> PoolAnswer:
-        """Creates the pool, or changes the given members of it."""
-        event = change(self.state, wanted)
-        if event is not None:
-            self.emit(event)
-        state = self.state
-        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version)
+        """Create the pool, or change the given members."""
+        return self._change(domain.change(self.state, wanted))
+
+    @command
+    def adjust(
+        self,
+        wanted: PoolChange,
+        add_capacity: int | None = None,
+        if_version: int | None = None,
+        closed: bool | None = None,
+    ) -> PoolAnswer:
+        """Like ``change``, but it can also add capacity, require a version, and close or open the pool."""
+        return self._change(domain.adjust(self.state, wanted, add_capacity, if_version, closed))
 
     @command
     def reserve(self, quantity: int, client_part: str | None) -> ReserveAnswer:
-        """Grants the quantity; answers as it did first where the client repeats its own reservation."""
-        part = made_part(self.context.new_id()) if client_part is None else client_part
-        event = reserve(
-            self.state,
-            part,
-            quantity,
-            forget_before_us=self._forget_before_us(),
-            reservations_max=self.settings.reservations_max,
-        )
-        if event is not None:
-            self.emit(event)
-        pool_id, granted = self.entity_id, self.state.reservations[part]
+        """Reserve units. A client that repeats its own ``client_part`` gets the first reply again."""
+        pool_id = self.entity_id
+        part, granted = self._grant(quantity, client_part)
         return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version)
 
     @command
-    def release(self, part: str, quantity: int | None) -> ReleaseAnswer:
-        """Frees the quantity, at most what is held; all of it where no quantity is given."""
+    def hold(self, quantity: int, client_part: str | None, hold_s: int) -> HoldAnswer:
+        """Like ``reserve``, but the units are free again after ``hold_s`` seconds unless the hold is confirmed."""
         pool_id = self.entity_id
-        event = release(
-            self.state,
-            pool_id,
-            part,
-            quantity,
-            now_us=self.context.now_us,
-            forget_before_us=self._forget_before_us(),
+        now = self.context.now
+        part, granted = self._grant(quantity, client_part, domain.expiry(now, hold_s), now)
+        assert granted.hold is not None
+        return HoldAnswer(
+            full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version, granted.hold.expires_at
         )
+
+    @command
+    def confirm(self, part: str) -> Confirmation:
+        """Make a hold permanent. A pool handles one call at a time, so either this or ``expire`` wins."""
+        pool_id = self.entity_id
+        state = self.state
+        event = domain.confirm(state, pool_id, part, self.context.now)
         if event is not None:
             self.emit(event)
-        state = self.state
-        return ReleaseAnswer(
-            reservation_id=full_id(pool_id, part),
-            pool_id=pool_id,
-            released=0 if event is None else event.quantity,
-            held=state.reservations[part].held,
-            remaining=state.remaining,
-            version=state.version,
+            self.forget(part)
+        known = state.reservations[part]
+        return Confirmation(
+            full_id(pool_id, part), pool_id, known.resized_to or known.quantity, known.held, state.version
         )
+
+    @command
+    def expire(self, part: str) -> None:
+        """Free the units of an unconfirmed hold. Only the hold's reminder calls this."""
+        now_us = self.context.now_us
+        event = domain.expire(self.state, part, now_us=now_us, forget_before_us=self._forget_before_us(now_us))
+        if event is not None:
+            self.emit(event)
+
+    @command
+    def release(self, part: str, quantity: int | None) -> ReleaseAnswer:
+        """Free up to ``quantity`` units of a reservation, or all if it is ``None``."""
+        return self._release(part, quantity)
+
+    @command
+    def resize(self, part: str, quantity: int | None) -> ChangeAnswer:
+        """Let a reservation hold another quantity. A hold keeps its expiry."""
+        event = domain.resize(self.state, self.entity_id, part, quantity, self.context.now)
+        if event is not None:
+            self.emit(event)
+        return self._change_answer(part)
+
+    @command
+    def move_out(self, part: str, quantity: int | None, terms: Terms) -> ReleaseAnswer:
+        """Release a reservation that moves. ``changes.py`` calls this and ``move_in`` in one transaction."""
+        domain.check_terms(self.state, self.entity_id, part, quantity, terms, self.context.now)
+        return self._release(part, None)
+
+    @command
+    def move_in(self, terms: Terms) -> ChangeAnswer:
+        """Grant a reservation that another pool releases."""
+        part, _ = self._grant(terms.quantity, None, terms.expires_at, self.context.now)
+        return self._change_answer(part)
+
+    @query
+    def check_exists(self) -> None:
+        """Raise ``PoolNotFound`` unless the pool has been created."""
+        domain.check_exists(self.state)
 
     @query
     def describe(self) -> PoolDescription:
-        """The pool and its attributes as they are now."""
+        """Return the pool with its attributes."""
         return describe(self.entity_id, self.state)
 
     @query
-    def reservation(self, part: str) -> ReservationAnswer:
-        """A reservation as it is now."""
+    def reservation(self, part: str) -> ReservationState:
+        """Return the current state of a reservation."""
         pool_id = self.entity_id
-        known = find(self.state, pool_id, part)
-        return ReservationAnswer(
-            full_id(pool_id, part), pool_id, known.quantity, known.held, "held" if known.held else "released"
-        )
+        known = domain.find(self.state, pool_id, part)
+        quantity = known.resized_to or known.quantity
+        return ReservationState(full_id(pool_id, part), pool_id, quantity, known.held, known.status, known.expires_at)
 
     @published(indexes=[by("region"), by_each("labels"), by_window("starts_at", "ends_at"), by_range("pool_id")])
     def availability(self) -> PoolView | None:
-        """What everyone asks for all the time, from the read model."""
+        """Return the pool's entry in the view that every node keeps. A closed pool has none."""
         state = self.state
-        if not state.exists:
+        if not state.exists or state.closed:
             return None
         return PoolView(
             pool_id=self.entity_id,
@@ -129,14 +157,69 @@ class Pool(PersistentActor[PoolState, PoolCreated | PoolChanged | Reserved | Rel
             labels=state.labels,
         )
 
-    def _forget_before_us(self) -> int:
-        return self.context.now_us - int(self.settings.released_memory_s * 1_000_000)
+    def _change(self, event: PoolEvent | None) -> PoolAnswer:
+        domain.check_id("a pool's id", self.entity_id)
+        if event is not None:
+            self.emit(event)
+        state = self.state
+        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version)
+
+    def _grant(
+        self, quantity: int, part: str | None, expires_at: datetime | None = None, now: datetime | None = None
+    ) -> tuple[str, Reservation]:
+        state = self.state
+        context = self.context
+        if part is None:
+            part = made_part(context.new_id())
+        else:
+            domain.check_id("client_part", part)
+        event = domain.reserve(
+            state,
+            part,
+            quantity,
+            forget_before_us=self._forget_before_us(context.now_us),
+            reservations_max=self.settings.reservations_max,
+            expires_at=expires_at,
+            now=now,
+        )
+        if event is not None:
+            self.emit(event)
+            if expires_at is not None:
+                # The reminder is committed with the event, so no crash leaves a hold that never expires.
+                self.remind(part, self.expire(part), at=expires_at)
+        return part, state.reservations[part]
+
+    def _release(self, part: str, quantity: int | None) -> ReleaseAnswer:
+        pool_id = self.entity_id
+        state = self.state
+        now_us = self.context.now_us
+        event = domain.release(
+            state, pool_id, part, quantity, now_us=now_us, forget_before_us=self._forget_before_us(now_us)
+        )
+        known = state.reservations[part]
+        released = 0
+        if event is not None:
+            released = event.quantity
+            if released == known.held and known.expires_at is not None:
+                self.forget(part)
+            self.emit(event)
+        return ReleaseAnswer(full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version)
+
+    def _change_answer(self, part: str) -> ChangeAnswer:
+        pool_id = self.entity_id
+        state = self.state
+        known = state.reservations[part]
+        return ChangeAnswer(
+            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, known.expires_at or UNSET
+        )
+
+    def _forget_before_us(self, now_us: int) -> int:
+        return now_us - int(self.settings.released_memory_s * 1_000_000)
 
 
 def describe(pool_id: str, state: PoolState) -> PoolDescription:
-    """A pool, present or past. Raises ``PoolNotFound`` for one that did not exist."""
-    if not state.exists:
-        raise PoolNotFound("there is no such pool")
+    """Describe a present or past state. Raises ``PoolNotFound`` if the pool did not exist."""
+    domain.check_exists(state)
     return PoolDescription(
         pool_id=pool_id,
         capacity=state.capacity,

@@ -1,4 +1,4 @@
-"""Availability: which pools of the read model match.
+"""Finds the pools that match an availability query.
 
 The view's indexes find pools by region, time and labels. The remaining capacity is then checked for each pool.
 """
@@ -13,18 +13,18 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from actorkit.readmodel import after, before
+from actorkit.readmodel import Query, View, after, before
 from examples.capacity_service.answers import PoolView
 
 __all__ = ["Filter", "RecentAnswers"]
 
 _KEPT_MAX_BYTES: Final = 16 << 20
 _KEY_MAX_BYTES: Final = 1 << 14
-"""What a question takes besides its answer, where it does not name pools."""
+"""The most memory that a query without pool ids takes as a key of the cache."""
 
 
 class Filter(Struct, frozen=True, kw_only=True):
-    """What a pool must be like; ``None`` asks for nothing. A pool without an attribute matches no filter on it."""
+    """The conditions of a query. ``None`` is no condition. A pool without an attribute matches no filter on it."""
 
     pool_ids: frozenset[str] | None = None
     region: str | None = None
@@ -34,13 +34,19 @@ class Filter(Struct, frozen=True, kw_only=True):
     min_remaining: int = 0
 
     def digest(self) -> str:
-        """The same for filters that are the same, however they were written."""
+        """Return a hash that does not depend on the order of ids and labels."""
         ids = None if self.pool_ids is None else sorted(self.pool_ids)
         parts = (ids, self.region, self.starts_before, self.ends_after, sorted(self.labels), self.min_remaining)
         return blake2b(msgspec.msgpack.encode(parts), digest_size=8).hexdigest()
 
+    def select(self, view: View[PoolView]) -> Query[PoolView]:
+        """Return the query for the matching pools."""
+        if self.pool_ids is None:
+            return view.select(**self.question())
+        return view.select(ids=self.pool_ids, **self.question())
+
     def question(self, *, ids_too: bool = False) -> dict[str, Any]:
-        """The same as arguments of ``View.find`` and ``View.changes``, with or without the ``pool_ids``."""
+        """Return the conditions as arguments of ``View.select`` and ``View.changes``, with or without ``pool_ids``."""
         question: dict[str, Any] = {"where": self._predicate(self.pool_ids if ids_too else None)}
         if self.region is not None:
             question["region"] = self.region
@@ -60,9 +66,9 @@ class Filter(Struct, frozen=True, kw_only=True):
 
 
 class RecentAnswers:
-    """The encoded pools of what was asked since the view has changed last: most ask the same, again and again.
+    """A cache of encoded first pages, which is cleared when the view changes. Most clients send the same few queries.
 
-    Bounded by bytes; where there is no room, or pools are asked for by their ids, an answer is not kept.
+    A page is not cached if the cache is full, or if its query lists pool ids.
     """
 
     def __init__(self, *, kept_max_bytes: int = _KEPT_MAX_BYTES) -> None:
@@ -72,7 +78,7 @@ class RecentAnswers:
         self._revision = -1
 
     def get(self, revision: int, wanted: Filter, limit: int) -> bytes | None:
-        """What was kept at this revision of the view."""
+        """Return the page that was cached at this revision of the view, if any."""
         if revision != self._revision:
             self._revision = revision
             self._kept.clear()
@@ -80,7 +86,7 @@ class RecentAnswers:
         return self._kept.get((wanted, limit))
 
     def keep(self, wanted: Filter, limit: int, pools: bytes) -> None:
-        """Keeps an answer to what ``get`` has just been asked for."""
+        """Cache the page that ``get`` has just missed."""
         size = len(pools) + _KEY_MAX_BYTES
         if wanted.pool_ids is None and self._bytes + size <= self._kept_max_bytes:
             self._kept[wanted, limit] = pools

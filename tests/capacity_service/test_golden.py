@@ -6,7 +6,18 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from examples.capacity_service.domain import PoolChanged, PoolCreated, Released, Reserved
+from examples.capacity_service.domain import (
+    Confirmed,
+    Expired,
+    Held,
+    PoolChanged,
+    PoolClosed,
+    PoolCreated,
+    PoolOpened,
+    Released,
+    Reserved,
+    Resized,
+)
 from examples.capacity_service.entity import Pool
 
 NOON_US = 1_767_268_800_000_000
@@ -20,5 +31,12 @@ def test_pools_of_earlier_programs_are_read(golden_events: Callable[..., Any]) -
         Reserved("~0f", 2, NOON_US - 86_400_000_000),
         Released("order-7", 1, NOON_US, NOON_US - 86_400_000_000),
         Released("~0f", 2, NOON_US + 1, NOON_US - 86_400_000_000),
+        Held("paid", 1, datetime(2026, 1, 1, 12, 10, tzinfo=UTC), NOON_US - 86_400_000_000),
+        Held("abandoned", 2, datetime(2026, 1, 1, 12, 10, tzinfo=UTC), NOON_US - 86_400_000_000),
+        Resized("paid", 2),
+        PoolClosed(capacity=9),
+        Confirmed("paid"),
+        Expired("abandoned", 2, NOON_US + 600_000_000, NOON_US - 86_400_000_000),
+        PoolOpened(),
     ]
     golden_events(Pool, "golden/pool.json", history)

@@ -1,4 +1,4 @@
-"""OpenAPI 3.1, made from the very types that requests are checked with and answers are made of."""
+"""The OpenAPI 3.1 document, generated from the types of the requests and answers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from msgspec import UNSET, UnsetType
 from actorkit.problems import Problem
 from examples.capacity_service.answers import (
     AvailabilityAnswer,
+    ChangeAnswer,
+    ConfirmAllAnswer,
     PoolAnswer,
     PoolDescription,
     ReleaseAllAnswer,
@@ -22,6 +24,9 @@ from examples.capacity_service.answers import (
 from examples.capacity_service.http.hints import NODE_TOKEN_PATTERN, OWNER_HEADER, SERVED_BY_HEADER
 from examples.capacity_service.http.requests import (
     AvailabilityRequest,
+    ChangeRequest,
+    ConfirmAllRequest,
+    ConfirmRequest,
     PoolRequest,
     ReleaseAllRequest,
     ReleaseRequest,
@@ -88,13 +93,16 @@ _ANY: Final = (400, 401, 403, 500, 503)
 _WRITE: Final = (*_ANY, 413, 415, 422, 429, 504)
 
 _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]], ...]] = (
-    ("post", "/rpc/pools", PoolRequest, PoolAnswer, (_KEY,), _WRITE),
+    ("post", "/rpc/pools", PoolRequest, PoolAnswer, (_KEY,), (*_WRITE, 409)),
     ("post", "/rpc/reserve", ReserveRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/release", ReleaseRequest, ReleaseAnswer, (_KEY,), (*_WRITE, 404)),
     ("post", "/rpc/reserve-all", ReserveAllRequest, ReserveAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404)),
+    ("post", "/rpc/confirm", ConfirmRequest, ReservationAnswer, (_KEY,), (*_WRITE, 404, 409)),
+    ("post", "/rpc/confirm-all", ConfirmAllRequest, ConfirmAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
+    ("post", "/rpc/change", ChangeRequest, ChangeAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/availability", AvailabilityRequest, AvailabilityAnswer, (_TOKEN,), (*_ANY, 413, 415, 429, 504)),
-    # Of GET /rpc/availability/changes the answer has no end, and who calls all that is described waits for that.
+    # GET /rpc/availability/changes is left out: a tool that calls every route would wait for its endless answer.
     ("get", "/rpc/pools/{pool_id}", None, PoolDescription, (_POOL_ID, *_AT), (*_ANY, 404, 429)),
     ("get", "/rpc/reservations/{reservation_id}", None, ReservationAnswer, (_RESERVATION_ID,), (*_ANY, 404, 429)),
     ("get", "/health/live", None, Health, (), ()),
@@ -105,10 +113,12 @@ _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]]
 
 @cache
 def document() -> Json:
-    """What ``GET /openapi.json`` answers."""
+    """Return the body of ``GET /openapi.json``."""
     types = {type for call in _CALLS for type in call[2:4] if type is not None} | {ProblemDetails}
     template = "#/components/schemas/{name}"
     _, schemas = msgspec.json.schema_components(sorted(types, key=str), ref_template=template)
+    # A hold is answered with a subclass of ReserveAnswer. Clients see one type with an optional member.
+    schemas["ReserveAnswer"]["properties"]["expires_at"] = schemas["ChangeAnswer"]["properties"]["expires_at"]
     paths: Json = {}
     for method, path, body, answer, parameters, statuses in _CALLS:
         problem = {"description": "a problem", "content": {Problem.media_type: {"schema": _ref(ProblemDetails)}}}

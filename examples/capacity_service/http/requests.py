@@ -1,4 +1,4 @@
-"""The bodies of requests: exactly what the contract admits, everything else is an error.
+"""The bodies of requests. An unknown member or a value outside the contract is an error.
 
 An absent member is ``UNSET`` (or its default), which is not the same as a null: only attributes of pools may be null,
 and that removes them.
@@ -16,14 +16,20 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from actorkit.problems import Problem
-from examples.capacity_service.domain import PoolChange
+from examples.capacity_service.domain import (
+    CAPACITY_MAX,
+    HOLD_MAX_S,
+    LABELS_MAX,
+    QUANTITY_MAX,
+    TEXT_MAX_CHARS,
+    PoolChange,
+)
 from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN, TIME_WORDS, parse_time, restore_plus
 from examples.capacity_service.ids import (
     ID_PATTERN,
     ID_WORDS,
     RESERVATION_PATTERN,
     RESERVATION_WORDS,
-    split_full_id,
 )
 from examples.capacity_service.views import Filter
 
@@ -31,31 +37,39 @@ __all__ = [
     "ITEMS_MAX",
     "AvailabilityRequest",
     "Body",
+    "ChangeRequest",
+    "ConfirmAllRequest",
+    "ConfirmRequest",
     "PoolRequest",
     "ReleaseAllRequest",
     "ReleaseRequest",
     "ReserveAllRequest",
     "ReserveRequest",
+    "or_none",
     "parse_query",
 ]
 
 T = TypeVar("T")
 
 ITEMS_MAX: Final = 64
-"""The most reservations or releases in one request. Each is one call, and a transaction takes this many calls."""
+"""The most items of an all-or-nothing request. Each is one call, and a transaction takes this many calls."""
 
 Id = Annotated[str, Meta(pattern=ID_PATTERN, min_length=1, max_length=128)]
 ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN, min_length=3, max_length=258)]
 Time = Annotated[str, Meta(pattern=TIME_PATTERN, max_length=TIME_MAX_CHARS, extra_json_schema={"format": "date-time"})]
-Text = Annotated[str, Meta(min_length=1, max_length=256)]
-Capacity = Annotated[int, Meta(ge=0, le=1_000_000_000)]
-Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
-Labels = Annotated[dict[Id, Text], Meta(max_length=32)]
+Text = Annotated[str, Meta(min_length=1, max_length=TEXT_MAX_CHARS)]
+Capacity = Annotated[int, Meta(ge=0, le=CAPACITY_MAX)]
+Quantity = Annotated[int, Meta(ge=1, le=QUANTITY_MAX)]
+Labels = Annotated[dict[Id, Text], Meta(max_length=LABELS_MAX)]
 Limit = Annotated[int, Meta(ge=1, le=10_000)]
+HoldSeconds = Annotated[int, Meta(ge=1, le=HOLD_MAX_S)]
+AddedCapacity = Annotated[int, Meta(ge=-CAPACITY_MAX, le=CAPACITY_MAX, description="Give this instead of `capacity`.")]
+IfVersion = Annotated[int, Meta(ge=0, le=(1 << 63) - 1, description="The pool's version, or 0 if it must be new.")]
+Cursor = Annotated[str, Meta(min_length=1, max_length=1024, description="The `next` of the previous page.")]
 MinRemaining = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 _WORDS: Final = {ID_PATTERN: ID_WORDS, RESERVATION_PATTERN: RESERVATION_WORDS, TIME_PATTERN: TIME_WORDS}
-"""What a pattern means, for people."""
+"""The words that replace each pattern in error messages."""
 
 
 class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -67,8 +81,13 @@ class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
     starts_at: Time | UnsetType | None = UNSET
     ends_at: Time | UnsetType | None = UNSET
     labels: Labels | UnsetType | None = UNSET
+    add_capacity: AddedCapacity | UnsetType = UNSET
+    if_version: IfVersion | UnsetType = UNSET
+    closed: bool | UnsetType = UNSET
 
     def __post_init__(self) -> None:
+        if self.capacity is not UNSET and self.add_capacity is not UNSET:
+            raise ValueError("give capacity or add_capacity, not both")
         starts_at, ends_at = _time("starts_at", self.starts_at), _time("ends_at", self.ends_at)
         if isinstance(starts_at, datetime) and isinstance(ends_at, datetime) and not starts_at < ends_at:
             raise ValueError("starts_at must be before ends_at")
@@ -84,36 +103,64 @@ class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReserveRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Reserves units of a pool."""
+    """Reserves units of a pool. With `hold_s`, they are free again after that time unless they are confirmed."""
 
     pool_id: Id
     quantity: Quantity = 1
     reservation_id: Id | UnsetType = UNSET
+    hold_s: HoldSeconds | UnsetType = UNSET
 
     def arguments(self) -> tuple[int, str | None]:
         """The arguments of ``Pool.reserve``."""
         return self.quantity, None if self.reservation_id is UNSET else self.reservation_id
 
 
-class ReleaseRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Releases units of a reservation. Without a quantity, it releases all that remain."""
-
+class _AboutReservation(Struct, frozen=True, forbid_unknown_fields=True):
     reservation_id: ReservationId
-    quantity: Quantity | UnsetType = UNSET
 
     def split(self) -> tuple[str, str]:
-        """The pool's id and the reservation's part."""
-        parts = split_full_id(self.reservation_id)
-        assert parts is not None
-        return parts
+        """Return the pool's id and the reservation's part."""
+        pool_id, _, part = self.reservation_id.partition("~")
+        return pool_id, part
 
     @property
     def pool_id(self) -> str:
         return self.split()[0]
 
+    @property
+    def part(self) -> str:
+        return self.split()[1]
+
+
+class ReleaseRequest(_AboutReservation, frozen=True):
+    """Releases units of a reservation. Without a quantity, it releases all that remain."""
+
+    quantity: Quantity | UnsetType = UNSET
+
     def arguments(self) -> tuple[str, int | None]:
         """The arguments of ``Pool.release``."""
-        return self.split()[1], None if self.quantity is UNSET else self.quantity
+        return self.part, or_none(self.quantity)
+
+
+class ConfirmRequest(_AboutReservation, frozen=True):
+    """Confirms a hold, so that it no longer expires. Confirming twice is no error."""
+
+
+class ChangeRequest(_AboutReservation, frozen=True):
+    """Gives a reservation another quantity, another pool, or both. After a rejection it is unchanged."""
+
+    quantity: Quantity | UnsetType = UNSET
+    to_pool_id: Id | UnsetType = msgspec.field(default=UNSET, name="pool_id")
+
+    def __post_init__(self) -> None:
+        if self.quantity is UNSET and self.to_pool_id is UNSET:
+            raise ValueError("give quantity, pool_id or both")
+
+
+class ConfirmAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """Confirms several holds, all or nothing."""
+
+    confirmations: Annotated[list[ConfirmRequest], Meta(min_length=1, max_length=ITEMS_MAX)]
 
 
 class ReserveAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -134,7 +181,7 @@ class ReleaseAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AvailabilityRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Which pools to show."""
+    """Lists the open pools that match all given filters, a page at a time."""
 
     pool_ids: list[Id] | UnsetType = UNSET
     region: Text | UnsetType = UNSET
@@ -143,6 +190,7 @@ class AvailabilityRequest(Struct, frozen=True, forbid_unknown_fields=True):
     labels: Labels | UnsetType = UNSET
     min_remaining: MinRemaining = 0
     limit: Limit = 1000
+    cursor: Cursor | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         _time("starts_before", self.starts_before)
@@ -178,8 +226,9 @@ class Body(Generic[T]):
 
 
 def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
-    """What a body of the same members would ask for; ``pool_ids`` are separated by commas, ``labels`` a JSON object."""
+    """Read the filters of a stream. ``pool_ids`` are separated by commas, and ``labels`` is a JSON object."""
     asked: dict[str, Any] = {name: query[name] for name in AvailabilityRequest.__struct_fields__ if name in query}
+    asked.pop("cursor", None)  # A stream has no pages.
     if "pool_ids" in asked:
         asked["pool_ids"] = asked["pool_ids"].split(",")
     for name in asked.keys() & {"starts_before", "ends_after"}:
@@ -195,6 +244,13 @@ def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
         return msgspec.convert(asked, AvailabilityRequest, strict=False)
     except msgspec.MsgspecError as error:
         raise _invalid("query", error) from None
+
+
+def or_none(value: T | UnsetType) -> T | None:
+    """Return a member's value, or ``None`` if it is absent."""
+    if isinstance(value, UnsetType):
+        return None
+    return value
 
 
 def _invalid(what: str, error: Exception) -> Problem:

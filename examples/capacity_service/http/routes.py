@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import UTC, datetime
 from enum import Enum
 from functools import cached_property, lru_cache
@@ -14,15 +14,18 @@ from typing import Any, Final, TypeVar
 import msgspec
 import structlog
 from aiohttp import web
+from msgspec import UNSET
 from prometheus_client import Histogram
 
 from actorkit import ActorSystem, Rejected
-from actorkit.errors import Overloaded, VersionNotReached
+from actorkit.errors import InvalidCursor, Overloaded, VersionNotReached
 from actorkit.operations import is_foreign_page, is_local
 from actorkit.problems import Problem
 from actorkit.readmodel import Derived, View
 from examples.capacity_service.answers import (
     AsOf,
+    ConfirmAllAnswer,
+    Confirmation,
     PoolAnswer,
     PoolView,
     ReleaseAllAnswer,
@@ -31,6 +34,7 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     age_ms,
 )
+from examples.capacity_service.changes import change_reservation, is_from_target
 from examples.capacity_service.domain import PoolNotFound
 from examples.capacity_service.entity import Pool, describe
 from examples.capacity_service.http.deprecated import TRAFFIC, Traffic
@@ -41,11 +45,15 @@ from examples.capacity_service.http.page_access import cors_headers, is_own_page
 from examples.capacity_service.http.requests import (
     AvailabilityRequest,
     Body,
+    ChangeRequest,
+    ConfirmAllRequest,
+    ConfirmRequest,
     PoolRequest,
     ReleaseAllRequest,
     ReleaseRequest,
     ReserveAllRequest,
     ReserveRequest,
+    or_none,
 )
 from examples.capacity_service.http.streams import STREAMS, changes, end_streams
 from examples.capacity_service.http.times import parse_time, restore_plus, to_us
@@ -58,25 +66,27 @@ from examples.capacity_service.http.tokens import (
     encode_writes,
 )
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
-from examples.capacity_service.views import RecentAnswers
+from examples.capacity_service.views import Filter, RecentAnswers
 
-__all__ = ["Calls", "Stage", "application"]
+__all__ = ["HOLDS_LABEL", "Calls", "Stage", "application"]
 
 T = TypeVar("T")
-A = TypeVar("A", ReserveAnswer, ReleaseAnswer)
+A = TypeVar("A", ReserveAnswer, ReleaseAnswer, Confirmation)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 TOKEN_HEADER: Final = "X-Consistency-Token"  # noqa: S105 - a name
+HOLDS_LABEL: Final = "holds"
+"""The label of a node whose release can read the events of holds, changes and closed pools."""
 READ_YOUR_WRITES_MAX_S: Final = 2.0
 READ_MODEL_POLL_S: Final = 0.05
 BODY_MAX_BYTES: Final = 64 << 10
 REQUESTS_MAX: Final = 10_000
-"""In progress at once; about 20 KiB each."""
+"""The most requests in progress. Each takes about 20 KiB."""
 REFERENCES_MAX: Final = 10_000
-"""References to pools that are kept; less than 1 KiB each."""
+"""The most cached references to pools. Each takes less than 1 KiB."""
 VERSION_MAX: Final = 10**18 - 1
 STATUSES: Final = {"pool-not-found": 404, "reservation-not-found": 404, "invalid-request": 400, "overloaded": 429}
-"""Of the refusals in ``domain`` that are not 409."""
+"""The statuses of the rejections in ``domain`` that are not 409."""
 
 _JSON: Final = "application/json"
 _POOL_ID: Final = "checked_pool_id"
@@ -96,18 +106,18 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Stage(Enum):
-    """How far a node is."""
+    """The stages of a node's life cycle."""
 
     STARTING = "starting"
     RUNNING = "running"
     ENDING = "ending"
-    """It takes no new connections, and each answer closes its own, so that clients look for another node."""
+    """The node takes no new connections, and each answer closes its own, so that clients look for another node."""
 
 
 def application(
     system: ActorSystem, *, deadline_s: float, tokens: BearerTokens | None, stage: Callable[[], Stage]
 ) -> web.Application:
-    """``deadline_s`` is that of each request. Without ``tokens`` everybody is answered."""
+    """Build the application. ``deadline_s`` applies to each request. Without ``tokens``, any client may call."""
 
     traffic = Traffic()
 
@@ -126,6 +136,8 @@ def application(
             is_call = not (route or request.path).startswith("/health/") and route not in FILES
             if is_call:
                 _authorize(request, tokens, from_own_page)
+                if "If-Match" in request.headers:
+                    raise Problem(400, "invalid-request", "If-Match is not supported. Send if_version to /rpc/pools.")
             if stage() is Stage.STARTING and route != "/health/live" and route not in FILES:
                 raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
@@ -164,6 +176,9 @@ def application(
     app.router.add_post("/rpc/release", calls.release)
     app.router.add_post("/rpc/reserve-all", calls.reserve_all)
     app.router.add_post("/rpc/release-all", calls.release_all)
+    app.router.add_post("/rpc/confirm", calls.confirm)
+    app.router.add_post("/rpc/confirm-all", calls.confirm_all)
+    app.router.add_post("/rpc/change", calls.change)
     app.router.add_post("/rpc/availability", calls.availability)
     app.router.add_get("/rpc/availability/changes", calls.changes)
     app.router.add_get("/rpc/pools/{pool_id}", calls.pool)
@@ -178,7 +193,7 @@ def application(
 
 
 def _authorize(request: web.Request, tokens: BearerTokens | None, from_own_page: bool) -> None:
-    """Raises ``Problem`` for whoever may not ask."""
+    """Raise ``Problem`` unless the client may call the service."""
     if tokens is not None:
         if not tokens.has(request.headers.get("Authorization", "")):
             detail = "Send a valid token in the header Authorization: Bearer <token>."
@@ -210,7 +225,7 @@ def _failed(request: web.Request, error: Exception) -> tuple[str, web.Response]:
 
 
 class Calls:
-    """The calls of one node."""
+    """The request handlers of one node."""
 
     def __init__(self, system: ActorSystem) -> None:
         self._system = system
@@ -219,7 +234,7 @@ class Calls:
 
     @cached_property
     def _view(self) -> View[PoolView]:
-        """It exists once the system has started."""
+        """The availability view, which exists once the system has started."""
         return self._system.view(Pool.availability)
 
     @cached_property
@@ -246,18 +261,67 @@ class Calls:
     async def change_pool(self, request: web.Request) -> web.Response:
         body = await self._read(request, _POOL)
         request.match_info[_POOL_ID] = body.pool_id
-        call = self._pool(body.pool_id).change.options(
-            idempotency_key=_key(request, "pools"), deadline_s=request[_LEFT_S]
-        )
-        return await _written(body.pool_id, call(body.change()))
+        pool = self._pool(body.pool_id)
+        key = _key(request, "pools")
+        if body.add_capacity is UNSET and body.if_version is UNSET and body.closed is UNSET:
+            change = pool.change.options(idempotency_key=key, deadline_s=request[_LEFT_S])
+            return await _written(body.pool_id, change(body.change()))
+        self.check_upgraded()
+        adjust = pool.adjust.options(idempotency_key=key, deadline_s=request[_LEFT_S])
+        call = adjust(body.change(), or_none(body.add_capacity), or_none(body.if_version), or_none(body.closed))
+        return await _written(body.pool_id, call)
 
     async def reserve(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RESERVE)
         request.match_info[_POOL_ID] = body.pool_id
-        call = self._pool(body.pool_id).reserve.options(
-            idempotency_key=_key(request, "reserve"), deadline_s=request[_LEFT_S]
+        call = self.reserve_call(body, key=_key(request, "reserve"), deadline_s=request[_LEFT_S])
+        return await _written(body.pool_id, call)
+
+    def reserve_call(
+        self, item: ReserveRequest, *, key: str | None = None, deadline_s: float | None = None
+    ) -> Coroutine[Any, Any, ReserveAnswer]:
+        """Return the call that makes a plain reservation or a hold."""
+        pool = self._pool(item.pool_id)
+        if item.hold_s is UNSET:
+            return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments())
+        self.check_upgraded()
+        return pool.hold.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments(), item.hold_s)
+
+    async def confirm(self, request: web.Request) -> web.Response:
+        # This needs no check_upgraded: only a hold gets an event, and its customer must not lose it to an old node.
+        pool_id, part = (await self._read(request, _CONFIRM)).split()
+        request.match_info[_POOL_ID] = pool_id
+        call = self._pool(pool_id).confirm.options(
+            idempotency_key=_key(request, "confirm"), deadline_s=request[_LEFT_S]
         )
-        return await _written(body.pool_id, call(*body.arguments()))
+        try:
+            await _with_the_others()
+            confirmation = await call(part)
+        except Rejected as rejection:
+            raise _rejected(pool_id, rejection) from rejection
+        return _json(confirmation.answer(), {TOKEN_HEADER: encode_token(pool_id, confirmation.version)})
+
+    async def change(self, request: web.Request) -> web.Response:
+        body = await self._read(request, _CHANGE)
+        key = _key(request, "change")
+        to_pool_id = or_none(body.to_pool_id) or body.pool_id
+        self.check_upgraded()
+        try:
+            changed = await change_reservation(
+                self._system,
+                body.pool_id,
+                body.part,
+                quantity=or_none(body.quantity),
+                to_pool_id=to_pool_id,
+                key=key,
+                deadline_s=request[_LEFT_S],
+            )
+        except Rejected as rejection:
+            if is_from_target(rejection):
+                raise _rejected(to_pool_id, rejection) from rejection
+            raise _rejected(body.pool_id, rejection) from rejection
+        token = encode_writes(Token(pool_id, version) for pool_id, version in changed.versions.items())
+        return _json(changed.answer, {TOKEN_HEADER: token})
 
     async def release(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RELEASE)
@@ -270,9 +334,12 @@ class Calls:
 
     async def reserve_all(self, request: web.Request) -> web.Response:
         items = (await self._read(request, _RESERVE_ALL)).reservations
+        key = _key(request, "reserve-all")
+        if any(item.hold_s is not UNSET for item in items):
+            self.check_upgraded()  # Otherwise the calls of earlier items would be created and never awaited.
         transaction = self._system.atomically(
-            *(self._pool(item.pool_id).reserve(*item.arguments()) for item in items),
-            idempotency_key=_key(request, "reserve-all"),
+            *(self.reserve_call(item) for item in items),
+            idempotency_key=key,
             deadline_s=request[_LEFT_S],
         )
         return await _all_written(items, transaction, ReserveAllAnswer)
@@ -285,6 +352,24 @@ class Calls:
             deadline_s=request[_LEFT_S],
         )
         return await _all_written(items, transaction, ReleaseAllAnswer)
+
+    async def confirm_all(self, request: web.Request) -> web.Response:
+        items = (await self._read(request, _CONFIRM_ALL)).confirmations
+        key = _key(request, "confirm-all")
+        transaction = self._system.atomically(
+            *(self._pool(item.pool_id).confirm(item.part) for item in items),
+            idempotency_key=key,
+            deadline_s=request[_LEFT_S],
+        )
+        return await _all_written(items, transaction, ConfirmAllAnswer.of)
+
+    def check_upgraded(self) -> None:
+        """Raise ``Problem`` while a pool could move to a node that cannot read the newer events."""
+        own = self._system.node
+        for member in self._system.members:
+            if HOLDS_LABEL not in member.labels and member.owns and member.node != own:
+                detail = "A node of an older release is running. Send this request again after the deploy."
+                raise Problem(503, "unavailable", detail, retryable=True)
 
     async def _read(self, request: web.Request, body: Body[T]) -> T:
         # The usual header needs no parsing.
@@ -326,19 +411,32 @@ class Calls:
             await asyncio.sleep(READ_MODEL_POLL_S)
 
     def available(self, body: AvailabilityRequest) -> bytes:
-        """The answer to a question that can be answered at once. Raises ``Problem`` where the read model cannot."""
+        """Answer a query from the local view. Raises ``Problem`` if the view is not ready."""
         self._check_read_model()
         view = self._view
-        # What this node owns it publishes before it answers; what others have written may be older than it seems.
+        # This node's pools are current. The entries of other nodes' pools may lag.
         as_of = AsOf(datetime.now(UTC), age_ms(self._system.read_model_age_s))
         wanted = body.filter()
+        if body.cursor is not UNSET:
+            return b"%b%b}" % (self._page(wanted, body.limit, body.cursor), _encode(as_of))
         pools = self._recent.get(view.revision, wanted, body.limit)
         if pools is None:
-            entries, truncated = view.find(ids=wanted.pool_ids, limit=body.limit, **wanted.question())
-            end = b"true" if truncated else b"false"
-            pools = b'{"pools":[%b],"truncated":%b,"as_of":' % (b",".join(self._encoded.of(entries)), end)
+            pools = self._page(wanted, body.limit, None)
             self._recent.keep(wanted, body.limit, pools)
         return b"%b%b}" % (pools, _encode(as_of))
+
+    def _page(self, wanted: Filter, limit: int, cursor: str | None) -> bytes:
+        """Return the JSON of a page, up to the value of ``as_of``."""
+        try:
+            page = wanted.select(self._view).page(limit=limit, cursor=cursor)
+        except InvalidCursor:
+            raise Problem(
+                400, "invalid-request", "The cursor is invalid. Send the `next` of an earlier answer."
+            ) from None
+        pools = b",".join(self._encoded.of(page.entries))
+        if page.next is None:
+            return b'{"pools":[%b],"truncated":false,"as_of":' % pools
+        return b'{"pools":[%b],"truncated":true,"next":%b,"as_of":' % (pools, _encode(page.next))
 
     async def changes(self, request: web.Request) -> web.StreamResponse:
         self._check_read_model()
@@ -375,7 +473,8 @@ class Calls:
             raise Problem(400, "invalid-request", f"The reservation id is invalid: expected {RESERVATION_WORDS}")
         pool_id, part = parts
         request.match_info[_POOL_ID] = pool_id
-        return _json(await self._pool(pool_id).reservation.options(deadline_s=request[_LEFT_S])(part))
+        found = await self._pool(pool_id).reservation.options(deadline_s=request[_LEFT_S])(part)
+        return _json(found.answer())
 
 
 _POOL: Final = Body(PoolRequest)
@@ -383,11 +482,14 @@ _RESERVE: Final = Body(ReserveRequest)
 _RELEASE: Final = Body(ReleaseRequest)
 _RESERVE_ALL: Final = Body(ReserveAllRequest)
 _RELEASE_ALL: Final = Body(ReleaseAllRequest)
+_CONFIRM: Final = Body(ConfirmRequest)
+_CONFIRM_ALL: Final = Body(ConfirmAllRequest)
+_CHANGE: Final = Body(ChangeRequest)
 _AVAILABILITY: Final = Body(AvailabilityRequest)
 
 
 def _with_the_others() -> Awaitable[None]:
-    """Lets all requests that have come together get this far, before any goes on.
+    """Let all requests that arrived together reach this point before any continues.
 
     The code of one stage then stays in the processor's caches for all of them: a fifth more requests a second.
     """
@@ -395,7 +497,7 @@ def _with_the_others() -> Awaitable[None]:
 
 
 def _key(request: web.Request, call: str) -> str | None:
-    """Keys are scoped to call and pool; actorkit scopes them to the pool."""
+    """Return the idempotency key, scoped to the call. actorkit scopes it to the pool."""
     key = request.headers.get("Idempotency-Key")
     if key is not None and _is_key(key) is None:
         raise Problem(400, "invalid-request", "An Idempotency-Key must have 1 to 128 printable ASCII characters.")
@@ -403,7 +505,7 @@ def _key(request: web.Request, call: str) -> str | None:
 
 
 async def _written(pool_id: str, call: Awaitable[PoolAnswer | ReserveAnswer | ReleaseAnswer]) -> web.Response:
-    """A refused write has seen a version too, which its token names; 0 where there is nothing to be seen."""
+    """Answer a write to one pool. The token of a rejection has the version that the command saw, or 0."""
     try:
         await _with_the_others()
         answer = await call
@@ -413,7 +515,7 @@ async def _written(pool_id: str, call: Awaitable[PoolAnswer | ReserveAnswer | Re
 
 
 async def _all_written(
-    items: Sequence[ReserveRequest | ReleaseRequest],
+    items: Sequence[ReserveRequest | ReleaseRequest | ConfirmRequest],
     transaction: Awaitable[tuple[A, ...]],
     body: Callable[[list[A]], object],
 ) -> web.Response:
@@ -443,7 +545,7 @@ def _json(value: Any, headers: dict[str, str] | None = None) -> web.Response:
 
 
 def _moment(request: web.Request) -> tuple[int | None, int | None]:
-    """Version or time, where one is asked for."""
+    """Return the parameters ``at_version`` and ``at_time``, of which at most one is given."""
     version, moment = request.query.get("at_version"), request.query.get("at_time")
     if version is not None and moment is not None:
         raise Problem(400, "invalid-request", "Give at_version or at_time, not both.")

@@ -18,7 +18,7 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.deprecated import add_routes
-from examples.capacity_service.http.routes import Stage, application
+from examples.capacity_service.http.routes import HOLDS_LABEL, Stage, application
 from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.process.files import read_text
 from examples.capacity_service.process.settings import Address, NodeSettings
@@ -47,7 +47,7 @@ class Node:
         self.settings = settings
         self.http_address = ""
         self.stage = Stage.STARTING
-        self._labels: dict[str, str] = {}
+        self._labels = {HOLDS_LABEL: "yes"}
         self.system = _system(settings, self._labels)
         self.leave_requested = asyncio.Event()
         """Set by a signal or by an operator. The caller of ``start`` then stops the node."""
