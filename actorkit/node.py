@@ -551,7 +551,9 @@ class ActorSystem:
         self._check_started()
         return self.region.owner_of(PersistenceId.checked(entity_type_of(cls).name, id))
 
-    async def admit(self, *, deadline_s: float | None = None, transport: asyncio.BaseTransport | None = None) -> float:
+    async def admit(
+        self, *, deadline_s: float | None = None, transport: asyncio.BaseTransport | None = None, weight: int = 1
+    ) -> float:
         """Wait until this node has time for a new request. Call it first in a server's route, but not in health checks.
 
         It returns at once unless the node is busy. Calls to entities wait in the same way by themselves, and `Api` does
@@ -562,6 +564,7 @@ class ActorSystem:
             deadline_s: How long the client waits for the answer. Defaults to `PersistenceSettings.deadline_default_s`.
             transport: The request's connection, such as aiohttp's `request.transport`. With it, the time that the
                 request has waited in the socket counts on Linux, and a client that has hung up meanwhile is noticed.
+            weight: The number of requests that this one counts as, from 1 to 10,000. Pass the size of a batch.
 
         Returns:
             The seconds that are left of the deadline.
@@ -569,13 +572,16 @@ class ActorSystem:
         Raises:
             Overloaded: Requests arrive faster than the node finishes them. Answer with status 429.
             Unavailable: The client has hung up, or the node has stopped.
+            ValueError: `weight` is out of range.
         """
+        if not isinstance(weight, int) or not 1 <= weight <= 10_000:
+            raise ValueError(f"weight must be a whole number from 1 to 10,000, not {weight!r}. Limit the batch's size.")
         self._check_started(reads=True)
         if deadline_s is None:
             deadline_s = self.settings.persistence.deadline_default_s
         if self._read_only:
             return deadline_s
-        return await self.region.shedder.admit(deadline_s, transport)
+        return await self.region.shedder.admit(deadline_s, transport, weight)
 
     atomically = ATOMICALLY_METHOD
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""

@@ -346,7 +346,7 @@ class _Target(Follower):
         if not isinstance(session, Session) or session.sessions is not self._sessions:
             raise RuntimeError(
                 "This reference belongs to a Client, so its calls cannot be awaited. Pass the call to that client, as "
-                "in client(pool.reserve(3))."
+                "in client(pool.reserve(3)). To use begin(), pass a function to client.run()."
             )
         return session.system
 

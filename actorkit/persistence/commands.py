@@ -109,7 +109,7 @@ class Method(Generic[P, R]):
         return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s, capture.trace())
 
     def begin(self, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[R]:
-        """Send a call at once, without awaiting it.
+        """Send a call at once, without awaiting it. Many calls can so run concurrently, without a task for each.
 
         Calls from one sender to one entity are handled in the order in which they were begun.
 

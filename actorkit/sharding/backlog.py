@@ -49,16 +49,22 @@ class _Waiting(Generic[T]):
     """The value of ``Backlog._busy_s`` when the item began to wait."""
     ahead: int
     """The length of the backlog at that time."""
+    weight: int
 
 
 class Backlog(Generic[T]):
-    """One kind of new work, in the order of its arrival."""
+    """One kind of new work, in the order of its arrival.
+
+    An item counts as many times as its *weight*, in the backlog's length and against the quota. An item that is heavier
+    than the rest of the quota still starts, and later slots pay for the excess.
+    """
 
     def __init__(self, *, start: Callable[[T], bool], refuse: Callable[[T], None]) -> None:
         """Each item is passed to one of the two functions. ``start`` returns False if the item has ended meanwhile."""
         self._start = start
         self._refuse = refuse
         self._waiting: deque[_Waiting[T]] = deque()
+        self._length = 0
         self._busy_s = 0.0
         """A clock that counts the slots' time, without stalls."""
         self._overloaded_within_s = 0.0
@@ -67,10 +73,10 @@ class Backlog(Generic[T]):
         self._patient_from_s = -inf
         self._is_refusing = False
         self._room = 0
-        """The rest of the slot's quota. It is 0 while any item waits."""
+        """The rest of the slot's quota, or minus the excess. It is not positive while any item waits."""
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return self._length
 
     @property
     def is_overloaded(self) -> bool:
@@ -95,24 +101,31 @@ class Backlog(Generic[T]):
         """True if all waiting items have arrived in the present slot."""
         return bool(self._waiting) and self._waiting[0].entered_s == self._busy_s
 
-    def take_room(self) -> bool:
+    def take_room(self, weight: int = 1) -> bool:
         """Return True if a new item may start without waiting, and count it."""
-        if not self._room:
+        if self._room <= 0:
             return False
-        self._room -= 1
+        self._room -= weight
         return True
 
-    def add(self, item: T, *, since_s: float, within_s: float) -> None:
+    def add(self, item: T, *, since_s: float, within_s: float, weight: int = 1) -> None:
         """Make an item wait. Its caller waits for ``within_s`` seconds from the time ``since_s``."""
         hopeless_at_s = since_s + HOPELESS_SHARE * within_s
-        self._waiting.append(_Waiting(item, within_s, hopeless_at_s, self._busy_s, len(self._waiting)))
+        self._waiting.append(_Waiting(item, within_s, hopeless_at_s, self._busy_s, self._length, weight))
+        self._length += weight
 
     def start_oldest(self) -> bool:
-        return self._start(self._waiting.popleft().item)
+        return self._start(self._take_oldest())
+
+    def _take_oldest(self) -> T:
+        oldest = self._waiting.popleft()
+        self._length -= oldest.weight
+        return oldest.item
 
     def take_all(self) -> list[T]:
         items = [each.item for each in self._waiting]
         self._waiting.clear()
+        self._length = 0
         return items
 
     def begin_slot(self, now_s: float, *, lasted_s: float, quota: int) -> None:
@@ -121,28 +134,31 @@ class Backlog(Generic[T]):
         if self.is_overloaded and now_s > self._refused_s + CALM_S:
             self._patient_from_s = self._refused_s + _RELAPSE_S
             self._overloaded_within_s = 0.0
+        quota += min(self._room, 0)
         # An item that is started may add others, which must not overtake those that wait.
         self._room = 0
         refusals = 0
         while self._waiting and refusals < _REFUSALS_MAX:
-            if self._is_late(self._waiting[0], now_s, quota):
+            oldest = self._waiting[0]
+            if self._is_late(oldest, now_s, quota):
                 refusals += 1
                 self._refused_s = now_s
-                self._refuse(self._waiting.popleft().item)
-            elif not quota:
+                self._refuse(self._take_oldest())
+            elif quota <= 0:
                 break
             elif self.start_oldest():
-                quota -= 1
+                quota -= oldest.weight
         self._is_refusing = refusals == _REFUSALS_MAX
-        if not self._waiting:
+        if quota < 0 or not self._waiting:
             self._room = quota
 
     def _is_late(self, oldest: _Waiting[T], now_s: float, quota: int) -> bool:
         waited_s = self._busy_s - oldest.entered_s
         is_hopeless = now_s >= oldest.hopeless_at_s
-        if len(self._waiting) <= quota:
+        if self._length - self._waiting[-1].weight < quota:
+            # All that wait can start in this slot.
             return is_hopeless
-        has_grown = len(self._waiting) > _GROWN * oldest.ahead
+        has_grown = self._length > _GROWN * oldest.ahead
         share = PATIENT_SHARE
         if now_s < self._patient_from_s:
             share = _RELAPSE_SHARE

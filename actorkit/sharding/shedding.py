@@ -175,7 +175,7 @@ class LoadShedder:
 
     # ------------------------------------------------------------------------------------------------------ requests
 
-    async def admit(self, deadline_s: float, transport: asyncio.BaseTransport | None) -> float:
+    async def admit(self, deadline_s: float, transport: asyncio.BaseTransport | None, weight: int = 1) -> float:
         """Implement ``ActorSystem.admit``."""
         waited_s = 0.0
         now_s = self._loop.time()
@@ -186,23 +186,23 @@ class LoadShedder:
                 waited_s = 0.0
                 self._caught_up_s = now_s
         is_admitted = waited_s <= HOPELESS_SHARE * deadline_s
-        if is_admitted and self._is_busy() and not self._requests.take_room():
-            is_admitted = await self._wait_for_slot(now_s - waited_s, deadline_s)
+        if is_admitted and self._is_busy() and not self._requests.take_room(weight):
+            is_admitted = await self._wait_for_slot(now_s - waited_s, deadline_s, weight)
             waited_s += self._loop.time() - now_s
         if self._is_closed:
             raise Unavailable(self._name, "its node is stopping")
         if not is_admitted:
-            self.refused_requests += 1
-            raise self._overloaded("requests", len(self._requests) + 1)
+            self.refused_requests += weight
+            raise self._overloaded("requests", len(self._requests) + weight)
         if waited_s > _SOCKET_WAIT_S and transport is not None and transport.is_closing():
             raise Unavailable(self._name, "its client has closed the connection")
         return max(deadline_s - waited_s, (1 - HOPELESS_SHARE) * deadline_s)
 
-    async def _wait_for_slot(self, since_s: float, deadline_s: float) -> bool:
+    async def _wait_for_slot(self, since_s: float, deadline_s: float, weight: int) -> bool:
         if len(self._requests) >= self._waiting_max:
             return False
         is_admitted: asyncio.Future[bool] = self._loop.create_future()
-        self._requests.add(is_admitted, since_s=since_s, within_s=deadline_s)
+        self._requests.add(is_admitted, since_s=since_s, within_s=deadline_s, weight=weight)
         return await is_admitted
 
     def _overloaded(self, kind: str, waiting: int, setting: str = DEADLINE_SETTING) -> Overloaded:

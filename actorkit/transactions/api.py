@@ -6,6 +6,7 @@ client and a workflow. Its arguments are the combined calls, and it has a handle
 
 from __future__ import annotations
 
+from asyncio import isfuture
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
@@ -198,6 +199,8 @@ def _describe(argument: object) -> str:
     what = f"has the type {type(argument).__name__}, and is not the call of a command or query."
     if isinstance(argument, list | tuple | set | Iterator):
         return f"{what} Unpack it: atomically(*calls)."
+    if isfuture(argument):
+        return f"{what} Its call has already begun, outside the transaction. Pass calls without begin() or a task."
     if isinstance(argument, Coroutine):
         return f"{what} Functions, steps and workflows cannot take part. Use a workflow to combine them with entities."
     return f"{what} Call the method, and do not await it: atomically(alice.withdraw(5), bob.deposit(5))."

@@ -43,6 +43,32 @@ def test_items_end_once_and_in_order_and_none_is_refused_before_one_was_late(slo
     assert [item for item, _ in ended] + backlog.take_all() == list(range(len(arrived_s)))
 
 
+@given(st.lists(st.tuples(st.integers(0, 100), st.lists(st.integers(1, 256), max_size=3)), max_size=30))
+def test_a_heavy_item_starts_when_the_first_of_as_many_single_items_would(slots):
+    started = []
+    started_singly = []
+    heavy = Backlog(start=lambda item: started.append(item) or True, refuse=pytest.fail)
+    singles = Backlog(start=lambda item: started_singly.append(item) or True, refuse=pytest.fail)
+    weights = []
+    for quota, arrivals in slots:
+        heavy.begin_slot(0, lasted_s=0, quota=quota)
+        singles.begin_slot(0, lasted_s=0, quota=quota)
+        for weight in arrivals:
+            item = len(weights)
+            weights.append(weight)
+            if heavy.take_room(weight):
+                started.append(item)
+            else:
+                heavy.add(item, since_s=0, within_s=5, weight=weight)
+            for _ in range(weight):
+                if singles.take_room():
+                    started_singly.append(item)
+                else:
+                    singles.add(item, since_s=0, within_s=5)
+        assert started == list(dict.fromkeys(started_singly))
+        assert len(heavy) == sum(weights[len(started) :])
+
+
 @pytest.mark.parametrize(("pause_s", "patience_s"), [(3, 0.75), (20, 3)])
 def test_a_backlog_that_grows_again_soon_after_an_overload_is_cut_sooner(pause_s, patience_s):
     now_s = 0.0

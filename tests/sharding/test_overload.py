@@ -74,6 +74,27 @@ def test_overload_is_refused_early_and_ends_with_the_load(call, times):
     assert set(names(each for each in calm if each.due_s >= 1)) == {"answered"}
 
 
+@pytest.mark.verifies("P9")
+def test_an_overload_of_batches_is_refused_in_whole_batches_before_their_calls_begin():
+    size = 32
+
+    async def serve_a_batch(system, _):
+        await system.admit(weight=size)
+        await asyncio.gather(*[system.get(Quote, str(number)).price.begin(number) for number in range(size)])
+
+    async def story(world):
+        (node,) = world.nodes
+        outcomes = await offer(world, node, serve_a_batch, rate=10 * PEAK / size, seconds=12)
+        return outcomes, node.system.region.shedder
+
+    outcomes, shedder = run(story)
+    assert shedder.refused_calls == 0
+    assert shedder.refused_requests == size * names(outcomes)["Overloaded"]
+    late = [each for each in outcomes if each.due_s >= 7]
+    assert size * names(late)["answered"] >= 0.8 * PEAK * 5
+    assert max(each.took_s for each in late) < 1
+
+
 @pytest.mark.verifies("P4", "P9", "P10")
 def test_an_overloaded_owner_runs_in_order_exactly_the_calls_that_it_answers():
     async def story(world):
