@@ -48,6 +48,21 @@ async def scoop_from_each(run: Run) -> list[int]:
     return [await reply for reply in replies]
 
 
+@workflow
+async def scoop_and_give_up(run: Run, mistake: str) -> str:
+    barrel = run.get(Barrel, "a")
+    reply = barrel.scoop.begin(1)
+    try:
+        if mistake == "step":
+            await asyncio.sleep(1)
+        if mistake == "undo":
+            await run.do(barrel.scoop(2), undo=barrel.scoop.begin(-2))
+        await run.do(reply, undo=barrel.scoop(-1))
+    except TypeError as error:
+        return str(error)
+    raise Rejected("given up")
+
+
 async def test_calls_share_a_commit_need_no_tasks_and_fail_alone(actor_system):
     system = await actor_system()
     barrel = system.get(Barrel, "a")
@@ -86,6 +101,19 @@ async def test_a_workflow_begins_steps_which_a_replay_does_not_repeat(actor_syst
     system = await actor_system()
     assert await system.get(scoop_from_each, "r")() == [99, 99, 98]
     assert await system.get(Barrel, "a").scoop(0) == 98
+
+
+async def test_a_step_that_has_just_begun_gets_its_compensation(actor_system):
+    system = await actor_system()
+    with pytest.raises(Rejected, match="given up"):
+        await system.get(scoop_and_give_up, "r")("")
+    assert await system.get(Barrel, "a").scoop(0) == 100
+
+
+@pytest.mark.parametrize("mistake", ["step", "undo"])
+async def test_do_refuses_an_earlier_step_and_a_begun_compensation(actor_system, mistake):
+    system = await actor_system()
+    assert f"The {mistake}" in await system.get(scoop_and_give_up, "r")(mistake)
 
 
 @pytest.mark.parametrize("weight", [0, 1.5, 10_001])

@@ -615,16 +615,33 @@ class FunctionExecution(Follower):
         """
         entry = Compensation(undo)
         if self.committed:
-            call.close()
+            if isinstance(call, Coroutine):
+                call.close()
             entry.drop()
             raise RuntimeError(
                 "run.do() cannot be used after commit(), because no compensation runs then. Await the step directly."
             )
-        self._claim = entry
+        self._bind(entry, call)
         self.compensations.stack.append(entry)
         result = await call
         entry.taken = True
         return result
+
+    def _bind(self, compensation: Compensation, call: Any) -> None:
+        """Give a compensation to the next step, or to the one whose future from ``Method.begin`` is ``call``."""
+        if asyncio.isfuture(compensation.by):
+            if isinstance(call, Coroutine):
+                call.close()
+            raise TypeError("The undo= of run.do() has already begun. Pass the call without begin() or a task.")
+        if call.__class__ is not asyncio.Future:
+            self._claim = compensation
+            return
+        step = self._awaiting.get(call)
+        if step is None or step.asked_at != self.outcome_count:
+            compensation.drop()
+            raise TypeError("The step of run.do() has already begun without a compensation. Pass it without begin().")
+        step.has_undo = True
+        self.compensations.begun(compensation, step)
 
     def commit(self) -> None:
         """Drop the compensations of the finished steps, and make the run uncancellable."""
