@@ -76,6 +76,24 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         )
 
     @command
+    def reserve_one_of(self, count: int, quantity: int, client_part: str | None, hold_s: int | None) -> ChangeAnswer:
+        """Reserve or hold one of ``count`` items whose idempotency keys are numbered.
+
+        A key covers all arguments. So a retry with fewer items is refused, and does not get the replies of other items.
+        """
+        pool_id = self.entity_id
+        now = self.context.now
+        expires_at = None
+        if hold_s is not None:
+            expires_at = domain.expiry(now, hold_s)
+        part, granted = self._grant(quantity, client_part, expires_at, now)
+        if granted.hold is not None:
+            expires_at = granted.hold.expires_at
+        return ChangeAnswer(
+            full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version, expires_at or UNSET
+        )
+
+    @command
     def confirm(self, part: str) -> Confirmation:
         """Make a hold permanent. A pool handles one call at a time, so either this or ``expire`` wins."""
         pool_id = self.entity_id

@@ -33,6 +33,7 @@ from examples.capacity_service.http.requests import (
     ReserveAllRequest,
     ReserveRequest,
 )
+from examples.capacity_service.http.reserve_each import ReserveEachAnswer, ReserveEachRequest
 from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN
 from examples.capacity_service.http.tokens import TOKEN_PATTERN
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
@@ -95,6 +96,7 @@ _WRITE: Final = (*_ANY, 413, 415, 422, 429, 504)
 _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]], ...]] = (
     ("post", "/rpc/pools", PoolRequest, PoolAnswer, (_KEY,), (*_WRITE, 409)),
     ("post", "/rpc/reserve", ReserveRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),
+    ("post", "/rpc/reserve-each", ReserveEachRequest, ReserveEachAnswer, (_KEY,), (*_ANY, 413, 415, 429)),
     ("post", "/rpc/release", ReleaseRequest, ReleaseAnswer, (_KEY,), (*_WRITE, 404)),
     ("post", "/rpc/reserve-all", ReserveAllRequest, ReserveAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404)),
@@ -119,6 +121,7 @@ def document() -> Json:
     _, schemas = msgspec.json.schema_components(sorted(types, key=str), ref_template=template)
     # A hold is answered with a subclass of ReserveAnswer. Clients see one type with an optional member.
     schemas["ReserveAnswer"]["properties"]["expires_at"] = schemas["ChangeAnswer"]["properties"]["expires_at"]
+    schemas["ReserveEachResult"]["properties"]["body"] = {"anyOf": [_ref(ReserveAnswer), _ref(ProblemDetails)]}
     paths: Json = {}
     for method, path, body, answer, parameters, statuses in _CALLS:
         problem = {"description": "a problem", "content": {Problem.media_type: {"schema": _ref(ProblemDetails)}}}

@@ -55,6 +55,7 @@ from examples.capacity_service.http.requests import (
     ReserveRequest,
     or_none,
 )
+from examples.capacity_service.http.reserve_each import Batch, ReserveEachRequest
 from examples.capacity_service.http.streams import STREAMS, changes, end_streams
 from examples.capacity_service.http.times import parse_time, restore_plus, to_us
 from examples.capacity_service.http.tokens import (
@@ -141,7 +142,7 @@ def application(
             if stage() is Stage.STARTING and route != "/health/live" and route not in FILES:
                 raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
-                raise Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
+                raise _too_many_requests()
             if is_call:
                 request[_LEFT_S] = await system.admit(deadline_s=deadline_s, transport=request.transport)
             response = await handler(request)
@@ -173,6 +174,7 @@ def application(
     app.router.add_get("/openapi.json", calls.openapi)
     app.router.add_post("/rpc/pools", calls.change_pool)
     app.router.add_post("/rpc/reserve", calls.reserve)
+    app.router.add_post("/rpc/reserve-each", calls.reserve_each)
     app.router.add_post("/rpc/release", calls.release)
     app.router.add_post("/rpc/reserve-all", calls.reserve_all)
     app.router.add_post("/rpc/release-all", calls.release_all)
@@ -190,6 +192,10 @@ def application(
     app[TRAFFIC] = traffic
     app.on_shutdown.append(end_streams)
     return app
+
+
+def _too_many_requests() -> Overloaded:
+    return Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
 
 
 def _authorize(request: web.Request, tokens: BearerTokens | None, from_own_page: bool) -> None:
@@ -286,6 +292,25 @@ class Calls:
             return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments())
         self.check_upgraded()
         return pool.hold.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments(), item.hold_s)
+
+    async def reserve_each(self, request: web.Request) -> web.Response:
+        items = (await self._read(request, _RESERVE_EACH)).reservations
+        key = _key(request, "reserve-each")
+        batch = Batch(items, request_key=key, pool=self._pool, check_upgraded=self.check_upgraded, statuses=STATUSES)
+        left_s = request[_LEFT_S]
+        # Each item counts as a request. The middleware has counted and admitted one.
+        further = len(items) - 1
+        traffic = request.config_dict[TRAFFIC]
+        traffic.in_progress += further
+        try:
+            if traffic.in_progress > REQUESTS_MAX:
+                raise _too_many_requests()
+            if further:
+                left_s = await self._system.admit(deadline_s=left_s, weight=further)
+            answer = await batch.run(left_s)
+        finally:
+            traffic.in_progress -= further
+        return _json(answer, {**batch.headers, TOKEN_HEADER: batch.token})
 
     async def confirm(self, request: web.Request) -> web.Response:
         # This needs no check_upgraded: only a hold gets an event, and its customer must not lose it to an old node.
@@ -479,6 +504,7 @@ class Calls:
 
 _POOL: Final = Body(PoolRequest)
 _RESERVE: Final = Body(ReserveRequest)
+_RESERVE_EACH: Final = Body(ReserveEachRequest)
 _RELEASE: Final = Body(ReleaseRequest)
 _RESERVE_ALL: Final = Body(ReserveAllRequest)
 _RELEASE_ALL: Final = Body(ReleaseAllRequest)
