@@ -72,6 +72,8 @@ _PAGE_BYTES: Final = 1 << 15
 """A delivery of at least this size may be incomplete: the channel's next message may not have fitted in the read."""
 _IN_PROGRESS_MAX_BYTES: Final = 256 << 20
 """The relay stops reading the outbox when the deliveries in progress reach this total size."""
+_STARTS_PER_TURN: Final = 128
+"""The most deliveries that start in one iteration of the event loop. Their handlers run at once, and calls wait."""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -117,7 +119,7 @@ class Relay:
         If there were any, the outbox is read again when the delivery ends.
         """
         self._starting: list[Due] = []
-        """The deliveries that will start in the next iteration of the event loop."""
+        """The deliveries that will start in the next iterations of the event loop."""
         self._in_progress_bytes = 0
         self._during_read: dict[Key, Literal["taken", "changed"]] = {}
         """The ordered channels and reminders that changed while the relay was reading the outbox.
@@ -336,7 +338,7 @@ class Relay:
     # ------------------------------------------------------------------------------------------------------- delivery
 
     def _start_delivery(self, due: Due, added_since: int = 0) -> None:
-        """Start a delivery in the next loop iteration. It cannot start now, because its receiver may be running.
+        """Start a delivery in a later loop iteration. It cannot start now, because its receiver may be running.
 
         ``added_since`` is 1 if the channel or reminder was written to while ``due`` was being read.
         """
@@ -351,10 +353,14 @@ class Relay:
         self._starting.append(due)
 
     def _deliver_starting(self) -> None:
-        taken, self._starting = self._starting, []
-        if not self._closed:
-            for due in taken:
-                self._deliver(due)
+        if self._closed:
+            return
+        taken = self._starting[:_STARTS_PER_TURN]
+        del self._starting[:_STARTS_PER_TURN]
+        if self._starting:
+            self._loop.call_soon(self._deliver_starting)
+        for due in taken:
+            self._deliver(due)
 
     def _deliver(self, due: Due) -> None:
         target = due.name if due.lane else due.stream
