@@ -420,6 +420,18 @@ async def test_a_reminder_that_was_due_during_an_outage_fires_once_and_at_once(
     await hears(system, "a", ["itself: eat"])
 
 
+@pytest.mark.thorough
+async def test_many_due_reminders_leave_turns_of_the_loop_to_other_work(nodes: Nodes, journal: ScriptedJournal) -> None:
+    system = await nodes.start(journal)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
+    fired_by_next_turn = {0}
+    loop = asyncio.get_running_loop()
+    Parrot.listening = partial(loop.call_soon, lambda: fired_by_next_turn.add(len(Parrot.tried)))
+    await spin_until(lambda: system.relay.delivered == 1_000)
+    assert len(Parrot.tried) == 1_000
+    assert max(later - earlier for earlier, later in pairwise(sorted(fired_by_next_turn))) <= 256
+
+
 async def test_a_reminder_that_fails_is_tried_again_later(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal)
     Parrot.deaf.add("a")

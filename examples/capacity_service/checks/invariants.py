@@ -1,10 +1,11 @@
-"""What must be true of every pool at the end, by what its callers were told and what the journal holds.
+"""The invariants of pools, checked against the clients' answers and the journal.
 
-- A: no reservation was granted beyond the capacity of that moment.
+- A: no reservation was granted beyond the capacity at that time, or in a closed pool.
 - B: every acknowledged reservation is there exactly once.
 - C: every acknowledged release is effective.
 - D: what remains is the capacity less what is held, and never negative, in every answer.
 - P24: of a request for several pools, every reservation was granted or none.
+- holds: a hold is confirmed before its ``expires_at``, or freed after it, and never both.
 
 Both sides are plain data: a recorded history, and the pools' events as any reader of the journal finds them.
 """
@@ -12,6 +13,7 @@ Both sides are plain data: a recorded history, and the pools' events as any read
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import msgspec
@@ -19,26 +21,40 @@ import msgspec
 from actorkit.journal.protocols import Recorded
 from actorkit.testing.checkers import History, Operation, Outcome, Violation
 
-__all__ = ["PoolFacts", "check_all_or_nothing", "check_pools", "pools_of"]
+__all__ = ["PoolFacts", "check_all_or_nothing", "check_holds_ended", "check_pools", "expiries", "pools_of"]
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_GRANTING = ("reserve", "hold", "arrive")
 
 
 class PoolFacts(msgspec.Struct):
-    """What a pool's events add up to, and what each of them did."""
+    """The sum of a pool's events, and the effect of each."""
 
     capacity: int = 0
     reserved: int = 0
     quantities: dict[str, int] = {}
-    """By reservation, what was granted."""
+    """The granted quantity of each reservation."""
     held: dict[str, int] = {}
     grants: dict[int, tuple[str, int]] = {}
-    """By the sequence of the event: reservation and quantity."""
+    """The reservation and its quantity, by the version of the event."""
     releases: dict[int, tuple[str, int]] = {}
     remaining: list[int] = msgspec.field(default_factory=lambda: [0])
-    """After each event."""
+    """The remaining units after each event."""
+    closed: bool = False
+    times: dict[int, datetime] = {}
+    """The time of each event, by its version."""
+    expires_at: dict[str, datetime] = {}
+    """The expiry time of each hold, even if it has ended or was confirmed."""
+    confirmed: set[str] = set()
+    expired: dict[int, tuple[str, int]] = {}
+    """The hold and its freed units, by the version of the event."""
+
+    def can_expire(self, part: str) -> bool:
+        return part in self.expires_at and part not in self.confirmed and self.held[part] > 0
 
 
 def pools_of(records: Iterable[Recorded]) -> tuple[dict[str, PoolFacts], list[Violation]]:
-    """The pools by the name of their stream, from the journal's records in the order of each stream; checks A."""
+    """Return the pools by stream, and the violations in their events. Each stream's records must be in order."""
     pools: dict[str, PoolFacts] = {}
     violations: list[Violation] = []
     for record in records:
@@ -53,21 +69,43 @@ def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
     event: dict[str, Any] = msgspec.msgpack.decode(record.payload)
     part, quantity = event.get("part", ""), event.get("quantity", 0)
     where = f"event {record.sequence}"
+    now = _EPOCH + timedelta(microseconds=record.time_us)
+    pool.times[record.sequence] = now
+    if record.type in ("confirmed", "resized") and pool.can_expire(part) and now >= pool.expires_at[part]:
+        yield Violation("holds", record.stream, f"{where} has {record.type} {part} after its expiry time")
+    if record.type in ("confirmed", "expired") and not pool.can_expire(part):
+        yield Violation("holds", record.stream, f"{where} has {record.type} {part}, which is no unconfirmed hold")
     match record.type:
         case "pool-created" | "pool-changed":
             pool.capacity = event.get("capacity", pool.capacity)
-        case "reserved":
+        case "pool-closed" | "pool-opened":
+            pool.capacity = event.get("capacity", pool.capacity)
+            pool.closed = record.type == "pool-closed"
+        case "reserved" | "held":
             if pool.held.get(part):
                 yield Violation("B", record.stream, f"{where} grants {part} again, which is held already")
-            pool.reserved += quantity
             pool.quantities[part] = quantity
-            pool.held[part] = pool.held.get(part, 0) + quantity
             pool.grants[record.sequence] = part, quantity
-            if pool.reserved > pool.capacity:
-                what = (
-                    f"{where} grants {quantity}, so that {pool.reserved} are reserved of a capacity of {pool.capacity}"
-                )
-                yield Violation("A", record.stream, what)
+            # The id of a forgotten reservation can be used again.
+            pool.confirmed.discard(part)
+            pool.expires_at.pop(part, None)
+            if record.type == "held":
+                pool.expires_at[part] = msgspec.convert(event["expires_at"], datetime)
+            yield from _add_units(pool, record, part, quantity)
+        case "resized":
+            if not pool.held.get(part):
+                yield Violation("B", record.stream, f"{where} resizes {part}, which holds nothing")
+            yield from _add_units(pool, record, part, event["difference"])
+        case "confirmed":
+            pool.confirmed.add(part)
+        case "expired":
+            if now < pool.expires_at.get(part, now):
+                yield Violation("holds", record.stream, f"{where} frees {part} before its expiry time")
+            if quantity != pool.held.get(part):
+                what = f"{where} frees {quantity} of {part}, which holds {pool.held.get(part)}"
+                yield Violation("holds", record.stream, what)
+            pool.expired[record.sequence] = part, quantity
+            yield from _add_units(pool, record, part, -quantity)
         case "released":
             held = pool.held.get(part, 0)
             if quantity > held:
@@ -79,9 +117,71 @@ def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
             yield Violation("F", record.stream, f"{where} is of the unknown type {other!r}")
 
 
+def _add_units(pool: PoolFacts, record: Recorded, part: str, units: int) -> Iterator[Violation]:
+    pool.reserved += units
+    pool.held[part] = pool.held.get(part, 0) + units
+    grant = f"event {record.sequence} grants {units}"
+    if units > 0 and pool.reserved > pool.capacity:
+        what = f"{grant}, so that {pool.reserved} are reserved of a capacity of {pool.capacity}"
+        yield Violation("A", record.stream, what)
+    if units > 0 and pool.closed:
+        yield Violation("A", record.stream, f"{grant} in a closed pool")
+
+
+def check_holds_ended(pools: Mapping[str, PoolFacts], *, within_s: float = float("inf")) -> list[Violation]:
+    """Check that no hold is left, and that each expired one was freed at most ``within_s`` after its expiry time."""
+    violations: list[Violation] = []
+    for stream, pool in pools.items():
+        for part in filter(pool.can_expire, pool.expires_at):
+            what = f"{part} is still held after {pool.expires_at[part]}"
+            violations.append(Violation("holds", stream, what))
+        for version, (part, _) in pool.expired.items():
+            freed_at = pool.times[version]
+            late_s = (freed_at - pool.expires_at.get(part, freed_at)).total_seconds()
+            if late_s > within_s:
+                violations.append(Violation("holds", stream, f"{part} was freed {late_s:.1f} s late"))
+    return violations
+
+
+def expiries(history: History, pools: Mapping[str, PoolFacts]) -> list[Operation]:
+    """Return the journal's expiries as operations, which ``PoolModel`` needs besides the clients' own.
+
+    The journal's clock is not the clients'. So each operation lasts from the first request for its hold to the end of
+    the history, and its version fixes its place.
+    """
+    first_attempts_us: dict[object, int] = {}
+    requested_us: dict[str, int] = {}
+    end_us = 0
+    for operation in history.operations:
+        end_us = max(end_us, operation.completed_us or operation.invoked_us)
+        began_us = first_attempts_us.setdefault(operation.key or operation.number, operation.invoked_us)
+        for call in operation.calls:
+            if call.name == "hold" and call.arguments[1] is not None:
+                requested_us.setdefault(f"{call.entity}~{call.arguments[1]}", began_us)
+            elif call.name in _GRANTING and call.outcome is Outcome.REPLIED:
+                requested_us.setdefault(f"pool/{call.value['reservation_id']}", began_us)
+    found: list[Operation] = []
+    for stream, pool in pools.items():
+        for version, (part, freed) in pool.expired.items():
+            expiry = Operation(
+                number=len(history.operations) + len(found) + 1,
+                client="reminder",
+                entity=stream,
+                name="expire",
+                arguments=(part,),
+                invoked_us=requested_us.get(f"{stream}~{part}", 0),
+                completed_us=end_us + 1,
+                outcome=Outcome.REPLIED,
+                value={"freed": freed, "version": version},
+            )
+            found.append(expiry)
+    return found
+
+
 def check_pools(history: History | Iterable[Operation], pools: Mapping[str, PoolFacts]) -> list[Violation]:
-    """B, C and D: the answers in the history against the pools in the journal (see ``pools_of``)."""
-    operations = history.operations if isinstance(history, History) else tuple(history)
+    """Check the answers in the history against the pools in the journal, which ``pools_of`` returns."""
+    recorded = history.operations if isinstance(history, History) else history
+    operations = [call for operation in recorded for call in operation.calls]
     violations: list[Violation] = []
     executed: set[tuple[str, str]] = set()
     for operation in operations:
@@ -90,10 +190,13 @@ def check_pools(history: History | Iterable[Operation], pools: Mapping[str, Pool
         pool = pools.get(operation.entity, PoolFacts())
         if operation.outcome is Outcome.REPLIED:
             violations += _check_reply(operation, pool)
-        if operation.name == "reserve" and operation.outcome in (Outcome.REPLIED, Outcome.UNKNOWN):
+        if operation.code == "reservation-expired" and operation.arguments[0] in pool.confirmed:
+            what = f"operation {operation.number} found {operation.arguments[0]} expired, and yet it is confirmed"
+            violations.append(Violation("holds", operation.entity, what))
+        if operation.name in ("reserve", "hold") and operation.outcome in (Outcome.REPLIED, Outcome.UNKNOWN):
             executed.add((operation.entity, operation.arguments[1] or ""))
     for operation in operations:
-        part = operation.arguments[1] if operation.name == "reserve" else None
+        part = operation.arguments[1] if operation.name in ("reserve", "hold") else None
         if (
             operation.outcome is Outcome.NOT_EXECUTED
             and part is not None
@@ -122,7 +225,8 @@ def check_all_or_nothing(requests: Mapping[str, Collection[str]], pools: Mapping
 def _check_reply(operation: Operation, pool: PoolFacts) -> Iterator[Violation]:
     reply: dict[str, Any] = operation.value
     version: int | None = reply.get("version")
-    if version is None:
+    # The answer to a move describes the pool of arrival.
+    if version is None or operation.name in ("depart", "confirm"):
         return
     subject, who = operation.entity, f"operation {operation.number} ({operation.name})"
     last = len(pool.remaining) - 1
@@ -133,10 +237,18 @@ def _check_reply(operation: Operation, pool: PoolFacts) -> Iterator[Violation]:
         what = f"{who} says that {reply['remaining']} remain in version {version}, not {pool.remaining[version]}"
         yield Violation("D", subject, what)
     part = str(reply.get("reservation_id", "")).partition("~")[2]
-    if operation.name == "reserve" and pool.grants.get(version) != (part, reply["quantity"]):
+    if operation.name in _GRANTING and pool.grants.get(version) != (part, reply["quantity"]):
         there = pool.grants.get(version) or "no reservation"
         what = f"{who} granted {reply['quantity']} as {part}, but event {version} is {there}"
         yield Violation("B", subject, what)
+    elif operation.name in _GRANTING:
+        answered = msgspec.convert(reply.get("expires_at"), datetime | None)
+        right = pool.expires_at.get(part)
+        # A client's own id may be repeated with another ``hold_s``, and then gets the first answer.
+        if answered == right and operation.name == "hold" and operation.arguments[1] is None:
+            right = pool.times[version] + timedelta(seconds=operation.arguments[2])
+        if answered != right:
+            yield Violation("holds", subject, f"{who} says that {part} expires at {answered}, not {right}")
     elif operation.name == "release" and reply["released"]:
         there = pool.releases.get(version) or "no release"
         if there != (part, reply["released"]):

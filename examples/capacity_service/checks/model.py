@@ -1,18 +1,25 @@
-"""What a pool promises, as a model for the linearizability checker: the contract, written down a second time.
+"""The contract of one pool, as a model for the linearizability checker.
 
-It shares nothing with ``domain`` but the promise, so that a mistake in one of the two shows. Operations are calls on
-the entity, as ``change({"capacity": 8})``, ``reserve(3, None)``, ``release(part, None)``, ``describe()`` and
-``reservation(part)``.
+It shares no code with ``domain``, so a mistake in either one shows. Its operations are:
 
-A reservation whose answer was lost has an id that nobody knows. It is *nameless* here, and the first operation that
-names an id of the service's making which was never answered may mean it.
+- ``change({"capacity": 8})`` and ``adjust(wanted, add_capacity, if_version, closed)``
+- ``reserve(quantity, part)``, ``hold(quantity, part, hold_s)`` and ``confirm(part)``
+- ``resize(part, quantity)`` and ``release(part, quantity)``
+- ``depart(part, quantity)`` and ``arrive(quantity)``: the two halves of a move, which both get the move's answer
+- ``describe()`` and ``reservation(part)``
+- ``expire(part)``, which no client calls. ``invariants.expiries`` takes these operations from the journal.
+
+The model has no clock, so any unconfirmed hold may be overdue. ``invariants`` checks the times.
+
+If the answer to a reservation was lost, no client knows its id. The reservation is then *nameless*, and the first
+operation with an unknown service-made id may mean it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -21,6 +28,7 @@ from actorkit.testing.checkers import Model, Operation, Outcome, PersistentMap
 __all__ = ["Granted", "PoolModel", "PoolSeen"]
 
 _DAY_US = 24 * 3600 * 1_000_000
+_CAPACITY_MAX = 1_000_000_000
 _ATTRIBUTES = ("region", "starts_at", "ends_at", "labels")
 
 
@@ -32,11 +40,27 @@ class Granted(NamedTuple):
     remaining: int
     version: int
     released_us: int = 0
-    """When the release of its last units was sent; 0: it holds some."""
+    """When the release of its last units was sent, or 0 while it holds some."""
+    hold: Literal["", "unconfirmed", "confirmed", "expired"] = ""
+    expires_at: str = ""
+    """Empty for a plain reservation, and for a hold whose answer was lost."""
+    resized_to: int = 0
+
+    @property
+    def can_expire(self) -> bool:
+        return self.hold == "unconfirmed" and self.held > 0
+
+    @property
+    def status(self) -> str:
+        if self.held:
+            return "held"
+        if self.hold == "expired":
+            return "expired"
+        return "released"
 
 
 class PoolSeen(NamedTuple):
-    """A pool as it may be."""
+    """A possible state of a pool."""
 
     version: int = 0
     capacity: int = 0
@@ -44,7 +68,8 @@ class PoolSeen(NamedTuple):
     attributes: tuple[Any, ...] = (None, None, None, ())
     granted: PersistentMap[str, Granted] = PersistentMap()
     nameless: tuple[Granted, ...] = ()
-    """Grants whose ids nobody was told, in order."""
+    """The grants whose ids no client has learned, sorted."""
+    closed: bool = False
 
     @property
     def remaining(self) -> int:
@@ -57,7 +82,7 @@ class _Answer(NamedTuple):
     after: PoolSeen
     members: Mapping[str, Any]
     code: str = ""
-    """Of a refusal."""
+    """The code of a rejection."""
     makes_id: Granted | None = None
     """The grant whose id the service makes; the answer says which."""
 
@@ -106,20 +131,24 @@ class PoolModel(Model[PoolSeen]):
         match operation.name:
             case "change":
                 return [_change(state, pool_id, operation.arguments[0])]
-            case "reserve":
+            case "adjust":
+                return [_adjust(state, pool_id, *operation.arguments)]
+            case "reserve" | "hold":
                 return list(self._reserve(state, pool_id, operation))
-            case "release":
-                part, quantity = operation.arguments
-                return [
-                    _release(named, pool_id, part, quantity, operation.invoked_us) if known else _unknown(state)
-                    for named, known in self._named(state, part, operation)
-                ]
-            case "reservation":
-                (part,) = operation.arguments
-                return [
-                    _reservation(named, pool_id, part) if known else _unknown(state)
-                    for named, known in self._named(state, part, operation)
-                ]
+            case "arrive":
+                # The other pool's ``depart`` checks whether the answer should be that of a hold.
+                kinds = [bool(_answered_expiry(operation))]
+                if operation.outcome is Outcome.UNKNOWN:
+                    kinds = [False, True]
+                return [_new_grant(state, pool_id, operation, None, is_hold=is_hold) for is_hold in kinds]
+            case "release" | "reservation" | "confirm" | "resize" | "depart" | "expire":
+                answers: list[_Answer] = []
+                for named, is_known in self._named(state, operation.arguments[0], operation):
+                    if is_known:
+                        answers += _use_reservation(named, pool_id, operation)
+                    else:
+                        answers.append(_unknown(state))
+                return answers
             case "describe":
                 return [_describe(state, pool_id)]
             case other:
@@ -143,30 +172,115 @@ class PoolModel(Model[PoolSeen]):
                 yield state._replace(granted=state.granted.set(part, one), nameless=tuple(rest)), True
 
     def _reserve(self, state: PoolSeen, pool_id: str, operation: Operation) -> Iterator[_Answer]:
-        quantity, part = operation.arguments
-        if not state.version:
-            yield _Answer(state, {}, "pool-not-found")
-            return
+        quantity, part, *_ = operation.arguments
+        is_hold = operation.name == "hold"
         known = None if part is None else state.granted.get(part)
         if part is not None and known is not None:
-            if not known.held:
-                yield _Answer(state, {"version": state.version}, "reservation-released")
-            elif known.quantity == quantity:
+            yield from _too_late(state, known)
+            if known.held and known.quantity == quantity and is_hold == bool(known.hold):
                 yield _Answer(state, _grant(pool_id, part, known))
-            else:
-                yield _Answer(state, {"version": state.version}, "reservation-conflict")
+            elif known.held:
+                yield _rejection(state, "reservation-conflict")
             if not self._may_be_forgotten(known, operation):
                 return
-        if quantity > state.remaining:
-            members = {"remaining": state.remaining, "requested": quantity, "version": state.version}
-            yield _Answer(state, members, "insufficient-capacity")
+        yield _new_grant(state, pool_id, operation, part, is_hold=is_hold)
+
+
+def _rejection(state: PoolSeen, code: str, **members: int) -> _Answer:
+    return _Answer(state, {**members, "version": state.version}, code)
+
+
+def _too_late(state: PoolSeen, known: Granted) -> Iterator[_Answer]:
+    """Yield the rejection for a reservation that has ended, or may be overdue."""
+    if known.can_expire:
+        yield _rejection(state, "reservation-expired")
+    elif not known.held:
+        yield _rejection(state, f"reservation-{known.status}")
+
+
+def _no_room(state: PoolSeen, quantity: int) -> _Answer | None:
+    """Return the rejection if the pool cannot grant this many more units."""
+    if not state.version:
+        return _Answer(state, {}, "pool-not-found")
+    if state.closed:
+        return _rejection(state, "pool-closed")
+    if quantity > state.remaining:
+        return _rejection(state, "insufficient-capacity", remaining=state.remaining, requested=quantity)
+    return None
+
+
+def _new_grant(state: PoolSeen, pool_id: str, operation: Operation, part: str | None, *, is_hold: bool) -> _Answer:
+    quantity = operation.arguments[0]
+    rejection = _no_room(state, quantity)
+    if rejection is not None:
+        return rejection
+    after = state._replace(version=state.version + 1, reserved=state.reserved + quantity)
+    granted = Granted(quantity, quantity, after.remaining, after.version)
+    if is_hold:
+        granted = granted._replace(hold="unconfirmed", expires_at=_answered_expiry(operation))
+    if part is None:
+        return _Answer(after, _grant(pool_id, "", granted), makes_id=granted)
+    return _Answer(after._replace(granted=state.granted.set(part, granted)), _grant(pool_id, part, granted))
+
+
+def _answered_expiry(operation: Operation) -> str:
+    if operation.outcome is not Outcome.REPLIED:
+        return ""
+    return str(operation.value.get("expires_at") or "")
+
+
+def _shown_expiry(known: Granted) -> dict[str, str | None]:
+    """Return the member ``expires_at`` of an answer about a reservation. ``None`` means that it is absent."""
+    if not known.can_expire:
+        return {"expires_at": None}
+    if known.expires_at:
+        return {"expires_at": known.expires_at}
+    return {}
+
+
+def _stored(state: PoolSeen, part: str, changed: Granted) -> PoolSeen:
+    """Return the pool's next version, in which one reservation has changed."""
+    reserved = state.reserved + changed.held - state.granted[part].held
+    return state._replace(version=state.version + 1, reserved=reserved, granted=state.granted.set(part, changed))
+
+
+def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Iterator[_Answer]:
+    """Yield the right answers to an operation on a reservation that the pool knows."""
+    part = operation.arguments[0]
+    known = state.granted[part]
+    ended = known._replace(held=0, released_us=max(1, operation.invoked_us))
+    if operation.name in ("confirm", "resize", "depart"):
+        yield from _too_late(state, known)
+        if not known.held:
             return
-        after = state._replace(version=state.version + 1, reserved=state.reserved + quantity)
-        granted = Granted(quantity, quantity, after.remaining, after.version)
-        if part is None:
-            yield _Answer(after, _grant(pool_id, "", granted), makes_id=granted)
-        else:
-            yield _Answer(after._replace(granted=state.granted.set(part, granted)), _grant(pool_id, part, granted))
+    if operation.name == "reservation":
+        yield _reservation(state, pool_id, part)
+    elif operation.name == "release":
+        yield _release(state, pool_id, part, operation.arguments[1], operation.invoked_us)
+    elif operation.name == "confirm":
+        if known.can_expire:
+            state = _stored(state, part, known._replace(hold="confirmed"))
+        yield _reservation(state, pool_id, part)
+    elif operation.name == "resize":
+        yield _resize(state, pool_id, part, operation.arguments[1] or known.held)
+    elif operation.name == "depart":
+        quantity = operation.arguments[1] or known.held
+        yield _Answer(_stored(state, part, ended), {"quantity": quantity, **_shown_expiry(known)})
+    elif operation.name == "expire" and known.can_expire:
+        after = _stored(state, part, ended._replace(hold="expired"))
+        yield _Answer(after, {"freed": known.held, "version": after.version})
+
+
+def _resize(state: PoolSeen, pool_id: str, part: str, quantity: int) -> _Answer:
+    known = state.granted[part]
+    if quantity > known.held:
+        rejection = _no_room(state, quantity - known.held)
+        if rejection is not None:
+            return rejection
+    if quantity != known.held:
+        state = _stored(state, part, known._replace(held=quantity, resized_to=quantity))
+    members = _grant(pool_id, part, Granted(quantity, quantity, state.remaining, state.version))
+    return _Answer(state, {**members, **_shown_expiry(known)})
 
 
 def _grant(pool_id: str, part: str, granted: Granted) -> dict[str, Any]:
@@ -176,7 +290,29 @@ def _grant(pool_id: str, part: str, granted: Granted) -> dict[str, Any]:
         "remaining": granted.remaining,
         "version": granted.version,
     }
+    if granted.expires_at:
+        members["expires_at"] = granted.expires_at
     return {"reservation_id": f"{pool_id}~{part}", **members} if part else members
+
+
+def _adjust(
+    state: PoolSeen,
+    pool_id: str,
+    wanted: Mapping[str, Any],
+    add_capacity: int | None,
+    if_version: int | None,
+    closed: bool | None,
+) -> _Answer:
+    if if_version not in (None, state.version):
+        return _rejection(state, "version-conflict")
+    if add_capacity is not None:
+        capacity = state.capacity + add_capacity
+        if not state.version or "capacity" in wanted or not 0 <= capacity <= _CAPACITY_MAX:
+            return _Answer(state, {}, "invalid-request")
+        wanted = {**wanted, "capacity": capacity}
+    if closed is not None:
+        wanted = {**wanted, "closed": closed}
+    return _change(state, pool_id, wanted)
 
 
 def _change(state: PoolSeen, pool_id: str, wanted: Mapping[str, Any]) -> _Answer:
@@ -189,6 +325,7 @@ def _change(state: PoolSeen, pool_id: str, wanted: Mapping[str, Any]) -> _Answer
     if not state.version and "capacity" not in wanted:
         return _Answer(state, {}, "invalid-request")
     after = state._replace(capacity=wanted.get("capacity", state.capacity), attributes=attributes)
+    after = after._replace(closed=wanted.get("closed", state.closed))
     if after != state or not state.version:
         after = after._replace(version=state.version + 1)
     return _Answer(after, _numbers(after, pool_id))
@@ -229,9 +366,7 @@ def _release(state: PoolSeen, pool_id: str, part: str, quantity: int | None, sen
     after = state
     if freed:
         left = known._replace(held=held, released_us=0 if held else max(1, sent_us))
-        after = state._replace(
-            version=state.version + 1, reserved=state.reserved - freed, granted=state.granted.set(part, left)
-        )
+        after = _stored(state, part, left)
     members: dict[str, Any] = {
         "reservation_id": f"{pool_id}~{part}",
         "pool_id": pool_id,
@@ -248,9 +383,10 @@ def _reservation(state: PoolSeen, pool_id: str, part: str) -> _Answer:
     members: dict[str, Any] = {
         "reservation_id": f"{pool_id}~{part}",
         "pool_id": pool_id,
-        "quantity": known.quantity,
+        "quantity": known.resized_to or known.quantity,
         "held": known.held,
-        "status": "held" if known.held else "released",
+        "status": known.status,
+        **_shown_expiry(known),
     }
     return _Answer(state, members)
 
@@ -259,14 +395,14 @@ def _reservation(state: PoolSeen, pool_id: str, part: str) -> _Answer:
 
 
 def _unheard(answer: _Answer) -> PoolSeen:
-    """The pool after an answer that nobody heard."""
+    """Return the pool after an answer that was lost."""
     if answer.makes_id is None:
         return answer.after
     return answer.after._replace(nameless=tuple(sorted([*answer.after.nameless, answer.makes_id])))
 
 
 def _told(answer: _Answer, operation: Operation) -> PoolSeen | None:
-    """The pool after this answer, or ``None`` where another one was given."""
+    """Return the pool after this answer, or ``None`` if the client got another answer."""
     if answer.code != (operation.code or ""):
         return None
     if answer.code:
