@@ -61,7 +61,7 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
     region: str | None = None
 
     @on(PoolCreated, PoolChanged, PoolClosed, PoolOpened)
-    def changed(self, event: PoolCreated | PoolChanged, cause: Cause) -> None:
+    def changed(self, event: PoolCreated | PoolChanged | PoolClosed | PoolOpened, cause: Cause) -> None:
         if event.capacity is not UNSET:
             self.capacity = event.capacity
         if event.region is not UNSET:
