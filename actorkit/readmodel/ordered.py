@@ -100,8 +100,45 @@ class Pairs:
 
     def add(self, value: Any, key: str) -> None:
         """Add a pair whose key is in no other pair."""
-        root = self._root
-        if root.add(value, key):
+        # Loading a view spends most of its time here. So one loop descends the tree, with ``_place_after`` inlined.
+        node = self._root
+        path: list[tuple[_Branch, int]] = []
+        while True:
+            node.size += 1
+            values = node.values
+            at = bisect_right(values, value)
+            if at and values[at - 1] == value:
+                value = values[at - 1]  # A search through one shared object reads less memory.
+                at = bisect_right(node.keys, key, bisect_left(values, value, 0, at), at)
+            if isinstance(node, _Leaf):
+                break
+            node.sizes[at] += 1
+            path.append((node, at))
+            node = node.children[at]
+        values.insert(at, value)
+        node.keys.insert(at, key)
+        if node.ascending is not None:
+            insort(node.ascending, key)
+        if key < node.least or not 1 < node.size <= _NODE_MAX:
+            self._repair(path, node, key)
+
+    def _repair(self, path: list[tuple[_Branch, int]], leaf: _Leaf, key: str) -> None:
+        """Update the least keys and split the overfull nodes, from a leaf that has got ``key`` up to the root."""
+        former_least = leaf.least
+        if key < leaf.least or leaf.size == 1:
+            leaf.least = key
+        is_overfull = leaf.size > _NODE_MAX
+        for branch, at in reversed(path):
+            child = branch.children[at]
+            own_least = branch.least
+            if is_overfull:
+                branch.split_child(at, former_least)
+            elif child.least is not former_least:
+                branch.move_head(former_least, child)
+            former_least = own_least
+            is_overfull = len(branch.children) > _NODE_MAX
+        if is_overfull:
+            root = self._root
             (bound_value, bound_key), upper = root.split()
             self._root = _Branch([root, upper], [bound_value], [bound_key])
 
@@ -209,134 +246,109 @@ def _place_after(values: list[Any], keys: list[str], value: Any, key: str) -> in
 class _Leaf:
     """Some pairs, in two parallel lists. A tuple for each pair would take four times the memory."""
 
-    __slots__ = ("_ascending", "_keys", "_values", "least", "size")
+    __slots__ = ("ascending", "keys", "least", "size", "values")
 
     def __init__(self, values: list[Any], keys: list[str]) -> None:
-        self._values = values
-        self._keys = keys
+        self.values = values
+        self.keys = keys
         self._summarize()
 
     def _summarize(self) -> None:
-        self._ascending: list[str] | None = None
+        self.ascending: list[str] | None = None
         """The keys in their own order, once a query has needed that."""
-        self.size = len(self._keys)
-        self.least = min(self._keys, default="")
+        self.size = len(self.keys)
+        self.least = min(self.keys, default="")
 
     def _sort(self) -> list[str]:
-        self._ascending = untracked(sorted(self._keys))
-        return self._ascending
-
-    def add(self, value: Any, key: str) -> bool:
-        """Add a pair, and return whether this node must be split."""
-        at = _place_after(self._values, self._keys, value, key)
-        self._values.insert(at, value)
-        self._keys.insert(at, key)
-        if self._ascending is not None:
-            insort(self._ascending, key)
-        if key < self.least or not self.size:
-            self.least = key
-        self.size += 1
-        return self.size > _NODE_MAX
+        self.ascending = untracked(sorted(self.keys))
+        return self.ascending
 
     def remove(self, value: Any, key: str) -> str:
-        at = _place_after(self._values, self._keys, value, key) - 1
-        del self._values[at]
-        key = self._keys.pop(at)
-        if self._ascending is not None:
-            del self._ascending[bisect_left(self._ascending, key)]
+        at = _place_after(self.values, self.keys, value, key) - 1
+        del self.values[at]
+        key = self.keys.pop(at)
+        if self.ascending is not None:
+            del self.ascending[bisect_left(self.ascending, key)]
         if key is self.least:
-            self.least = min(self._keys, default="")
+            self.least = min(self.keys, default="")
         self.size -= 1
         return key
 
     def split(self) -> tuple[_Pair, _Node]:
         """Move the upper half to a new node. Return the least pair that belongs in that node, and the node."""
-        values = _cut(self._values)
-        keys = _cut(self._keys)
+        values = _cut(self.values)
+        keys = _cut(self.keys)
         self._summarize()
         return (values[0], keys[0]), untracked(_Leaf(values, keys))
 
     def rank(self, value: Any, key: str | None = None, *, after_equal: bool) -> int:
         """Count the pairs below a value or a pair, and with ``after_equal`` also those that are equal to it."""
-        return _rank(self._values, self._keys, value, key, after_equal)
+        return _rank(self.values, self.keys, value, key, after_equal)
 
     def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[str]]:
         """Return the keys leaf by leaf, without the first ones in that direction."""
-        return [islice(direction(self._keys), skipped, None)]
+        return [islice(direction(self.keys), skipped, None)]
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None, will_sort: bool) -> None:
         """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
         if first > 0 or last < self.size:
-            loose += self._keys[max(0, first) : last]
+            loose += self.keys[max(0, first) : last]
         elif will_sort:
-            loose += self._ascending or self._sort()
+            loose += self.ascending or self._sort()
         else:
-            loose += self._keys
+            loose += self.keys
 
     def heads(self) -> _Heads:
-        return zip(self._ascending or self._sort(), repeat(None))
+        return zip(self.ascending or self._sort(), repeat(None))
 
 
 class _Branch:
     """An inner node, with the methods of ``_Leaf``. None of its children is empty."""
 
-    __slots__ = ("_heads", "_keys", "_sizes", "_values", "children", "least", "size")
+    __slots__ = ("_heads", "children", "keys", "least", "size", "sizes", "values")
 
     def __init__(self, children: list[_Node], values: list[Any], keys: list[str]) -> None:
         """For each child but the first, ``values`` and ``keys`` have the least pair that belongs in it."""
         self.children = children
-        self._values = values
-        self._keys = keys
+        self.values = values
+        self.keys = keys
         self._summarize()
 
     def _summarize(self) -> None:
         self._heads = sorted([(child.least, child) for child in self.children], key=_first)
-        self._sizes = [child.size for child in self.children]
-        self.size: int = sum(self._sizes)
+        self.sizes = [child.size for child in self.children]
+        self.size: int = sum(self.sizes)
         self.least: str = self._heads[0][0] if self._heads else ""
 
-    def add(self, value: Any, key: str) -> bool:
-        at = _place_after(self._values, self._keys, value, key)
-        child = self.children[at]
-        least = child.least
-        self._sizes[at] += 1
-        self.size += 1
-        if child.add(value, key):
-            self._split_child(at, least)
-            return len(self.children) > _NODE_MAX
-        if child.least is not least:
-            self._move_head(least, child)
-        return False
-
-    def _split_child(self, at: int, former_least: str) -> None:
+    def split_child(self, at: int, former_least: str) -> None:
         child = self.children[at]
         (value, key), upper = child.split()
         self.children.insert(at + 1, upper)
-        self._values.insert(at, value)
-        self._keys.insert(at, key)
-        self._sizes[at : at + 1] = [child.size, upper.size]
-        self._move_head(former_least, child)
+        self.values.insert(at, value)
+        self.keys.insert(at, key)
+        self.sizes[at : at + 1] = [child.size, upper.size]
+        self.move_head(former_least, child)
         insort(self._heads, (upper.least, upper))
         self.least = self._heads[0][0]
 
     def remove(self, value: Any, key: str) -> str:
-        at = _place_after(self._values, self._keys, value, key)
+        at = _place_after(self.values, self.keys, value, key)
         child = self.children[at]
         least = child.least
-        self._sizes[at] -= 1
+        self.sizes[at] -= 1
         self.size -= 1
         key = child.remove(value, key)
         if not child.size:
             del self.children[at]
-            if self._keys:
-                del self._values[max(0, at - 1)]
-                del self._keys[max(0, at - 1)]
+            if self.keys:
+                del self.values[max(0, at - 1)]
+                del self.keys[max(0, at - 1)]
             self._summarize()
         elif child.least is not least:
-            self._move_head(least, child)
+            self.move_head(least, child)
         return key
 
-    def _move_head(self, former: str, child: _Node) -> None:
+    def move_head(self, former: str, child: _Node) -> None:
         del self._heads[bisect_left(self._heads, former, key=_first)]
         insort(self._heads, (child.least, child))
         self.least = self._heads[0][0]
@@ -344,16 +356,16 @@ class _Branch:
     def split(self) -> tuple[_Pair, _Node]:
         children = _cut(self.children)
         kept = len(self.children) - 1
-        value, *values = self._values[kept:]
-        key, *keys = self._keys[kept:]
-        del self._values[kept:]
-        del self._keys[kept:]
+        value, *values = self.values[kept:]
+        key, *keys = self.keys[kept:]
+        del self.values[kept:]
+        del self.keys[kept:]
         self._summarize()
         return (value, key), _Branch(children, values, keys)
 
     def rank(self, value: Any, key: str | None = None, *, after_equal: bool) -> int:
-        at = _rank(self._values, self._keys, value, key, after_equal)
-        return sum(self._sizes[:at]) + self.children[at].rank(value, key, after_equal=after_equal)
+        at = _rank(self.values, self.keys, value, key, after_equal)
+        return sum(self.sizes[:at]) + self.children[at].rank(value, key, after_equal=after_equal)
 
     def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[str]]:
         for child in direction(self.children):
@@ -363,7 +375,7 @@ class _Branch:
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None, will_sort: bool) -> None:
         start = 0
-        for child, size in zip(self.children, self._sizes, strict=True):
+        for child, size in zip(self.children, self.sizes, strict=True):
             if start >= last:
                 break
             if nodes is not None and first <= start and start + size <= last:
