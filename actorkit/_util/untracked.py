@@ -27,14 +27,14 @@ def _find_untrack() -> Callable[[object], object]:
         return lambda container: None
 
 
-_untrack: Final = _find_untrack()
+untrack: Final = _find_untrack()
+"""The bare C function. Pass only tuples, or objects for which ``gc.is_tracked`` is true: others corrupt memory."""
 
 
 def untracked(container: T) -> T:
     """Untrack and return a list, set, tuple or record that will never be part of a reference cycle."""
-    # The C function must not get an object of a type that the collector does not support.
     if is_tracked(container):
-        _untrack(container)
+        untrack(container)
     return container
 
 

@@ -180,6 +180,11 @@ class Published(Generic[A, R_co]):
             raise ValueError(f"The data is not a valid published value of {self.name}: {error}") from error
 
     @property
+    def decoder(self) -> Callable[[bytes], Any]:
+        """The function behind ``decode``, which saves a call in a hot loop. It also raises ``UNDECODABLE``."""
+        return self._encoding.decode
+
+    @property
     def depends_on_schema(self) -> bool:
         """Whether a release that declares another type could misread the encoded value."""
         return self._encoding.depends_on_schema

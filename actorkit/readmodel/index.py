@@ -120,7 +120,7 @@ class _Keys:
         members = self._members
         if key in members:
             return
-        members.add(key)
+        members |= {key}  # This doubles the memory of a full set, where ``add`` would quadruple it.
         if self._order is not None:
             self._order.add(key)
         elif len(members) > _UNSORTED_MAX:
@@ -269,7 +269,8 @@ class _ByValue:
 
     def add(self, key: str, value: Any) -> None:
         """Do the work of ``put`` for a new entry."""
-        self._add(key, self.terms_of(getattr(value, self._name, _ABSENT)))
+        new = getattr(value, self._name, _ABSENT)
+        self._add(key, (None,) if new is None else self._terms(new))
 
     def _add(self, key: str, terms: Iterable[Any]) -> None:
         for term in terms:
@@ -465,7 +466,9 @@ class _ByWindow:
         end = self._ends.get(key)
         if start is None or end is None:
             return None
-        return max(0, end - start), start
+        if end < start:
+            return 0, start
+        return end - start, start
 
     def refresh(self, key: str, old: tuple[int, int] | None) -> None:
         """Replace a key's ``old`` window. Call it after the indexes of its start and end fields are updated."""
@@ -486,7 +489,8 @@ class _ByWindow:
             if length_class not in self._starts_by_class:
                 self._starts_by_class[length_class] = Pairs()
             self._starts_by_class[length_class].add(start, key)
-            self._longest[length_class] = max(length, self._longest.get(length_class, 0))
+            if length > self._longest.get(length_class, -1):
+                self._longest[length_class] = length
 
     def select(self, starts: Range, ends: Range) -> _KeysInSpans | None:
         """Return the candidates for a query that restricts both the start and the end of an interval.
@@ -640,12 +644,28 @@ class Indexes(Generic[V]):
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
         self._presorted: dict[tuple[str, ByRange], _ByValue] = {}
         """The equality indexes in which some term is presorted, by their field and that order."""
+        self._batch: dict[str, V] | None = None
+        """The new entries that ``end_batch`` will index."""
+
+    def begin_batch(self) -> None:
+        """Postpone the indexing of new entries. Until ``end_batch``, run no query and change no key twice."""
+        self._batch = {}
+
+    def end_batch(self) -> None:
+        """Index the new entries, in one index after the other, so that each stays in the processor's cache."""
+        batch = self._batch
+        self._batch = None
+        if batch:
+            self._add(batch)
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
         """Update all indexes for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
         if before is None:
-            if after is not None:
-                self._add(key, after)
+            assert after is not None
+            if self._batch is None:
+                self._add({key: after})
+            else:
+                self._batch[key] = after
         elif after is None:
             self._order.remove(key)
             self._change(key, before, None)
@@ -658,14 +678,18 @@ class Indexes(Generic[V]):
             if not is_alike or (self._time_fields and self._has_other_folds(before, after)):
                 self._change(key, before, after)
 
-    def _add(self, key: str, value: V) -> None:
-        self._order.add(key)
+    def _add(self, values: Mapping[str, V]) -> None:
+        for key in values:
+            self._order.add(key)
         for index in self._indexes:
-            index.add(key, value)
+            for key, value in values.items():
+                index.add(key, value)
         if self._presorted:
-            self._update_presorted(key, value, None, _Presorted.add)
+            for key, value in values.items():
+                self._update_presorted(key, value, None, _Presorted.add)
         for window in self._windows:
-            window.refresh(key, None)
+            for key in values:
+                window.refresh(key, None)
 
     def _change(self, key: str, before: V, after: V | None) -> None:
         windows = [(window, window.of(key)) for window in self._windows]

@@ -15,7 +15,7 @@ from gc import is_tracked
 from types import MappingProxyType
 from typing import Any, Final, Generic, TypeVar
 
-from actorkit._util.untracked import is_sealed, untracked
+from actorkit._util.untracked import is_sealed, untrack
 from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
@@ -103,10 +103,11 @@ class LwwMap(Generic[V]):
         if value is not None:
             entry = _new_tuple(Entry, (value, version))
             if len(self._entries) > _TRACKED_MAX:
-                if type(value) is self._sealed_type:
-                    untracked(value)
                 if not is_tracked(value):
-                    untracked(entry)
+                    untrack(entry)
+                elif type(value) is self._sealed_type:
+                    untrack(value)
+                    untrack(entry)
         # A reload that finds the same entry is no change.
         is_reloaded = self._is_reloading or known == _DOUBTED
         if not is_reloaded or entry != before:
@@ -196,7 +197,10 @@ class LwwMap(Generic[V]):
         return self.indexes.find(conditions, where=where, ids=ids, limit=limit)
 
     def watch(self, watcher: Callable[[str], None]) -> None:
-        """Call ``watcher`` synchronously with the key of each future change. It must be quick and must not raise."""
+        """Call ``watcher`` synchronously with the key of each future change.
+
+        It must be quick, and must not raise or query the indexes.
+        """
         self._watchers = (*self._watchers, watcher)
 
     def unwatch(self, watcher: Callable[[str], None]) -> None:

@@ -9,7 +9,7 @@ release ever decodes the other's values. Release 0.4.0 and earlier have no ident
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -20,9 +20,12 @@ from actorkit.persistence.published import Published
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, is_placeholder, value_version_in
+from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, is_placeholder
+from actorkit.serialization.encoding import UNDECODABLE
 
 _PROGRAMS_MAX: Final = 64
+_BATCH_MIN: Final = 64
+"""Fewer values gain nothing from being indexed together."""
 
 
 class ReadModelCounters(msgspec.Struct):
@@ -51,6 +54,7 @@ class ViewTable(NamedTuple):
     values: LwwMap[Any]
     prefix: str
     """The prefix of this view's keys when they are sent between nodes: ``type/view@identity/``."""
+    decode: Callable[[bytes], Any]
 
 
 class Tables:
@@ -74,7 +78,7 @@ class Tables:
                 waiting_max=self._settings.waiting_max,
                 subscribers_max=self._settings.subscribers_max,
             )
-            table = self._by_name.setdefault((entity_type.name, name), ViewTable(view, values, prefix))
+            table = self._by_name.setdefault((entity_type.name, name), ViewTable(view, values, prefix, view.decoder))
             self._by_prefix[table.prefix] = table
 
     @property
@@ -116,6 +120,18 @@ class Tables:
 
         Values of views that this program lacks are ignored.
         """
+        if len(values) < _BATCH_MIN:
+            return self._take(values)
+        for table in self:
+            table.values.indexes.begin_batch()
+        try:
+            return self._take(values)
+        finally:
+            for table in self:
+                table.values.indexes.end_batch()
+
+    def _take(self, values: Mapping[str, bytes]) -> list[str]:
+        """Every node runs this loop for every write in the cluster, so it avoids calls."""
         undecodable: list[str] = []
         table: ViewTable | None = None
         for key, data in values.items():
@@ -129,11 +145,11 @@ class Tables:
             if data == REMOVED:
                 table.values.remove(id)
                 continue
-            value_version = value_version_in(data)
+            value_version = int.from_bytes(data[:VALUE_VERSION_BYTES])
             payload = data[VALUE_VERSION_BYTES:]
             try:
-                value = table.published.decode(payload) if payload else None
-            except ValueError:
+                value = table.decode(payload) if payload else None
+            except (ValueError, *UNDECODABLE):
                 self._counters.values_refused += 1
                 undecodable.append(key)
                 # After a placeholder the old value stays, until this node has computed its own.
