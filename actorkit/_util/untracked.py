@@ -9,8 +9,10 @@ No setting of the collector changes. Without ``ctypes`` or CPython's C API, obje
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import is_dataclass
 from gc import is_tracked
-from typing import Final, TypeVar
+from types import MemberDescriptorType
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -38,9 +40,15 @@ def untracked(container: T) -> T:
     return container
 
 
-def is_sealed(cls: object) -> bool:
-    """Return whether this is a record class whose decoded instances have no way to store a reference to themselves."""
-    if not isinstance(cls, msgspec.StructMeta):
+def is_sealed(cls: Any) -> bool:
+    """Return whether this is a record class with no code that could make a decoded instance refer to itself."""
+    if not isinstance(cls, type) or hasattr(cls, "__post_init__"):
         return False
-    config = cls.__struct_config__
-    return config.frozen and not config.dict and not hasattr(cls, "__post_init__")
+    if issubclass(cls, msgspec.Struct):
+        config = cls.__struct_config__
+        return config.frozen and not config.dict
+    if not is_dataclass(cls) or cls.__setattr__ is object.__setattr__:  # Not a frozen dataclass.
+        return False
+    # Any method or property may cache an object that refers back to the record.
+    attributes = [each for base in cls.__mro__ for name, each in vars(base).items() if not name.startswith("__")]
+    return all(isinstance(each, MemberDescriptorType) or not hasattr(each, "__get__") for each in attributes)
