@@ -133,4 +133,5 @@ class Clustering:
         self._read_model.replicator.set_peers(
             (member.address for member in others if member.reachable),
             older={member.address for member in others if member.protocol < Since.KEY_REMOVAL},
+            legacy={member.address for member in others if member.protocol < Since.PACKS},
         )

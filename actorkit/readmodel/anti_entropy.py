@@ -12,15 +12,17 @@ Idle shards cost nothing on the network. After the first digest, a peer lists on
 changed, and its reply confirms all the others at once. A node asks for the whole list again if its views are getting
 old, because it may then need the copy of a node other than the owner.
 
-Memory is bounded however slow a peer is. An update is computed just before it is sent, as the difference between the
-peer's version and the current document. So the backlog for a peer is a set of shards, and not a list of changes. Only
-one ``Updates`` message per peer is unacknowledged at a time.
+A flush is encoded once, as a *pack* that all peers share. A sender waits for an acknowledgement after ``batch_bytes``.
+A peer that is not ready for a flush gets a pack of its own later, with the difference between its version and the
+current document. So the backlog for a peer is at most one flush and a set of shards, however slow the peer is. The
+further it lags, the more changes of each key it skips.
 
 This module does no I/O. Methods return effects, which ``Replicator`` carries out in order.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Final, TypeAlias
 
@@ -51,8 +53,9 @@ _UPDATES_MAX_BYTES: Final = 1 << 28
 A larger list is discarded. So a shard whose published values exceed this size cannot be copied to other nodes.
 """
 
-_OVERHEAD_BYTES: Final = 40
-"""An upper bound on the encoded size of an ``Update`` without its data."""
+_MESSAGE_MIN_BYTES: Final = 1 << 10
+"""A smaller message counts as this large, so that few of them wait in the send buffer for a stalled peer."""
+_CACHE_KEPT_S: Final = 2.0
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Update]).decode
@@ -121,7 +124,7 @@ class _PeerProgress:
         self.pending: dict[int, Version] = {}
         """The shards for which the peer needs an update, each with the version that the peer has."""
         self.sent: dict[int, Version] = {}
-        """The version that the peer was sent of each shard since its last flush. It may be ahead of that flush."""
+        """The version of each shard in the peer's own packs. It may be ahead of the last flush."""
         self.bulk: dict[int, None] = {}
         """The shards that the peer has requested in full. They wait, so that its other shards stay fresh."""
         self.bulk_sent_s: float | None = None
@@ -131,11 +134,27 @@ class _PeerProgress:
         self.number = 0
         """The number of the ``Updates`` message that the peer has not acknowledged yet, or 0 if there is none."""
         self.sent_s = 0.0
-        self.outgoing = b""
-        """The encoded updates that are being sent in pieces. ``begin`` is the offset of the latest piece sent."""
+        self.unacknowledged_bytes = 0
+        self.outgoing: deque[bytes] = deque()
+        """The packs that wait to be sent. ``begin`` is the offset of the next piece of the first one."""
         self.begin = 0
         self.incoming = bytearray()
         """The received pieces of an encoded list of updates, which is decoded when its last piece arrives."""
+
+    def postpone(self, flushed: Mapping[int, Version]) -> None:
+        """Record that the peer needs the changes of these shards since these versions."""
+        for shard, before in flushed.items():
+            if shard not in self.bulk:
+                self.pending.setdefault(shard, max(before, self.sent.pop(shard, before)))
+
+
+def _packs(updates: list[Update], size_max: int) -> list[bytes]:
+    """Encode updates as packs that a peer applies in one turn each. Only that of one shard exceeds ``size_max``."""
+    data = _encode(updates)
+    if len(data) <= size_max or len(updates) == 1:
+        return [data]
+    half = len(updates) // 2
+    return _packs(updates[:half], size_max) + _packs(updates[half:], size_max)
 
 
 class AntiEntropy:
@@ -159,13 +178,15 @@ class AntiEntropy:
         self._numbers = 0
         self._changed: set[int] = set()
         """The shards whose published values this node has changed since the last ``flush``."""
-        self._flushed: dict[int, Version] = {}
-        """The version of each shard's CRDT document at the last ``flush``. The next flush sends what changed since."""
+        self._cached: dict[int, float] = {}
+        """The shards whose documents cache a whole copy, each with the time at which it was built."""
         self._wanted: dict[int, tuple[str, float]] = {}
         """The shards for which this node has requested an update. Each maps to the peer's address and the time."""
         self._check_age_s = float("-inf")
         self.older: Collection[str] = ()
         """The addresses of the nodes of release 0.3.0 and earlier. They cannot continue a document in a new tenure."""
+        self.legacy: Collection[str] = ()
+        """The addresses of the members of release 0.4.0 and earlier. They can copy only documents with a mirror."""
         self.strain = 0.0
         self.filled = 0
         """Each ``Digest`` carries this value and ``strain``."""
@@ -202,7 +223,7 @@ class AntiEntropy:
     def ask_for_changes(self, addresses: Container[str | None], now_s: float, interval_s: float) -> list[Effect]:
         """Ask these peers which of their shards have changed, except for those that have just been asked."""
         return [
-            self._ask(address, now_s, wants_all=False)
+            self._ask(address, now_s, wants_all=False, is_awaited=True)
             for address, peer in self._peers.items()
             if address in addresses and peer.asked_s is None and now_s >= peer.last_asked_s + interval_s
         ]
@@ -213,7 +234,7 @@ class AntiEntropy:
         """Set the addresses of the other nodes, and ask each new one which version of each shard it has."""
         if not self._peers:
             # A node that is alone does not flush. Its first push must not repeat what the new peers will request.
-            self.flush(now_s)
+            self._skip_flush()
         wanted = set(addresses)
         for address in [address for address in self._peers if address not in wanted]:
             self.lost_contact(address)
@@ -239,7 +260,6 @@ class AntiEntropy:
         """Discard all replicated values, and reset the state of replication with every peer."""
         self._catalog.forget()
         self._changed.clear()
-        self._flushed.clear()
         self._check_age_s = float("-inf")
         for address in self._peers:
             self.lost_contact(address)
@@ -249,6 +269,7 @@ class AntiEntropy:
 
         If a peer's acknowledgement is overdue, first reset the state of replication with that peer.
         """
+        self._drop_caches(now_s - _CACHE_KEPT_S)
         since_s = now_s - self._settings.answer_timeout_s
         for address, peer in list(self._peers.items()):
             if peer.number and peer.sent_s < since_s:
@@ -258,6 +279,13 @@ class AntiEntropy:
         ready.sort(key=lambda each: (self._peers[each].last_asked_s, self._rng.uniform()))
         wants_all = bool(ready) and self._is_late(now_s)
         return [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
+
+    def _drop_caches(self, before_s: float) -> None:
+        for shard in [shard for shard, built_s in self._cached.items() if built_s < before_s]:
+            del self._cached[shard]
+            document = self._catalog.replica(shard).document
+            if document is not None:
+                document.drop_cache()
 
     def _is_late(self, now_s: float) -> bool:
         """Return whether some shard's owner has not confirmed it for longer than one turn of all peers explains."""
@@ -269,7 +297,7 @@ class AntiEntropy:
         self._check_age_s = now_s + max(left_s, self.strain * _STRAINED_CHECK_S)
         return left_s < 0
 
-    def _ask(self, address: str, now_s: float, *, wants_all: bool = True) -> Effect:
+    def _ask(self, address: str, now_s: float, *, wants_all: bool = True, is_awaited: bool = False) -> Effect:
         peer = self._peers[address]
         peer.asked_s = peer.last_asked_s = now_s
         wants_all = wants_all or peer.must_list_all
@@ -277,7 +305,7 @@ class AntiEntropy:
             peer.last_asked_all_s = now_s
             peer.must_list_all = False
         self._counters.rounds += 1
-        return Send(address, DigestRequest(self._generation(), now_s, 0 if wants_all else peer.received))
+        return Send(address, DigestRequest(self._generation(), now_s, 0 if wants_all else peer.received, is_awaited))
 
     # --------------------------------------------------------------------------------------------------------- sending
 
@@ -285,21 +313,38 @@ class AntiEntropy:
         """Record that this node has changed the shard's published values, so that the next ``flush`` sends them."""
         self._changed.add(shard)
 
+    def _skip_flush(self) -> None:
+        for document in filter(None, map(self._catalog.written_here, self._changed)):
+            document.skip_flush()
+        self._changed.clear()
+
     def flush(self, now_s: float) -> list[Effect]:
         """Return the messages that push this node's changed values to all peers."""
-        for shard in sorted(self._changed):
-            document = self._catalog.written_here(shard)
-            if document is None:
-                continue
-            before = self._flushed.get(shard, NOTHING)
-            if before.epoch != document.epoch:
-                before = document.base
-            self._flushed[shard] = document.version
-            for peer in self._peers.values():
-                if shard not in peer.bulk:
-                    peer.pending.setdefault(shard, max(before, peer.sent.pop(shard, before)))
+        if not self._peers:
+            self._skip_flush()
+        updates: list[Update] = []
+        unpacked: dict[int, Version] = {}
+        for document in filter(None, map(self._catalog.written_here, sorted(self._changed))):
+            flushed = document.flush()
+            if isinstance(flushed, Update):
+                updates.append(flushed)
+            else:
+                unpacked[document.shard] = flushed
         self._changed.clear()
-        return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
+        packs: list[bytes] = []
+        effects: list[Effect] = []
+        for address, peer in self._peers.items():
+            # A peer with ``pending`` shards or ``outgoing`` packs always has a ``number`` to acknowledge.
+            if peer.number or peer.bulk or address in self.legacy:
+                peer.postpone({each.shard: Version(each.epoch, each.rotation, each.first) for each in updates})
+            elif updates:
+                packs = packs or _packs(updates, self._settings.batch_bytes)
+                peer.outgoing += packs
+                self._counters.updates_sent += len(updates)
+            if unpacked:
+                peer.postpone(unpacked)
+            effects += self._send_to(address, peer, now_s)
+        return effects
 
     def resume(self, address: str, now_s: float) -> list[Effect]:
         """End a ``Pause``."""
@@ -310,28 +355,48 @@ class AntiEntropy:
         return self._send_to(address, peer, now_s)
 
     def _send_to(self, address: str, peer: _PeerProgress, now_s: float) -> list[Effect]:
-        """Send the next piece of the updates that a peer lacks, unless the previous piece is unacknowledged."""
+        """Send the updates that a peer lacks, until it must acknowledge them."""
         if peer.number:
             return []
-        size_max = self._settings.batch_bytes
         effects: list[Effect] = []
-        peer.begin += size_max
-        if peer.begin >= len(peer.outgoing):
-            if peer.bulk_sent_s is not None and self.strain:
+        if peer.bulk_sent_s is not None and not peer.outgoing:
+            if self.strain:
                 peer.is_bulk_paused = True
                 effects.append(Pause(address, min(pause_at(self.strain, now_s - peer.bulk_sent_s), _BULK_PAUSE_MAX_S)))
             peer.bulk_sent_s = None
-            peer.outgoing = self._missing(address, peer, size_max, now_s)
-            peer.begin = 0
+        while not peer.number and (peer.outgoing or peer.pending or peer.bulk):
             if not peer.outgoing:
-                return effects
-        self._numbers += 1
-        peer.number = self._numbers
-        peer.sent_s = now_s
-        end = peer.begin + size_max
-        piece = peer.outgoing[peer.begin : end]
-        more = end < len(peer.outgoing)
-        return [*effects, Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
+                pack = self._missing(address, peer, self._settings.batch_bytes, now_s)
+                if not pack:
+                    break
+                peer.outgoing.append(pack)
+            effects.append(Send(address, self._next_piece(peer, now_s)))
+        return effects
+
+    def _next_piece(self, peer: _PeerProgress, now_s: float) -> Updates:
+        size_max = self._settings.batch_bytes
+        begin = peer.begin
+        piece = peer.outgoing[0][begin : begin + size_max]
+        peer.begin += size_max
+        more = peer.begin < len(peer.outgoing[0])
+        if not more:
+            peer.outgoing.popleft()
+            peer.begin = 0
+        self._counters.update_bytes_sent += len(piece)
+        peer.unacknowledged_bytes += max(len(piece), _MESSAGE_MIN_BYTES)
+        # Whole documents are paced by their acknowledgements, and so is the work of mirrors.
+        is_paced = peer.pending or peer.bulk_sent_s is not None or self.legacy
+        if is_paced or peer.unacknowledged_bytes >= size_max:
+            self._numbers += 1
+            peer.number = self._numbers
+            peer.sent_s = now_s
+            peer.unacknowledged_bytes = 0
+        return Updates(self._generation(), peer.number, begin, piece, more)
+
+    def _can_copy(self, address: str, shard: int) -> bool:
+        """Return whether this node has a document of the shard, in a form that the peer can read."""
+        document = self._catalog.replica(shard).document
+        return document is not None and (document.mirror is not None or address not in self.legacy)
 
     def _missing(self, address: str, peer: _PeerProgress, size_max: int, now_s: float) -> bytes:
         """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
@@ -342,6 +407,8 @@ class AntiEntropy:
         size = 0
 
         def add(shard: int, known: Version) -> int:
+            if self.legacy and not self._can_copy(address, shard):
+                return 0
             if address in self.older and known.epoch < self._catalog.version(shard).epoch:
                 known = NOTHING
             update = self._catalog.missing(shard, known)
@@ -349,7 +416,9 @@ class AntiEntropy:
                 return 0
             updates.append(update)
             peer.sent[shard] = Version(update.epoch, update.rotation, update.last)
-            return len(update.data) + _OVERHEAD_BYTES
+            if not update.first:
+                self._cached.setdefault(shard, now_s)
+            return len(_encode(update))
 
         while peer.pending and size < size_max:
             shard = next(iter(peer.pending))
@@ -362,10 +431,8 @@ class AntiEntropy:
             size += add(shard, NOTHING)
         if not updates:
             return b""
-        data = _encode(updates)
         self._counters.updates_sent += len(updates)
-        self._counters.update_bytes_sent += len(data)
-        return data
+        return _encode(updates)
 
     # ------------------------------------------------------------------------------------------------------- receiving
 
@@ -408,7 +475,7 @@ class AntiEntropy:
         if request.after and request.after == peer.reported:
             shards = sorted({shard for shard, _ in current.items() ^ before.items()})
         else:
-            shards = [shard for shard in range(catalog.shards) if catalog.version(shard) != NOTHING]
+            shards = [shard for shard in range(catalog.shards) if self._can_copy(address, shard)]
             peer.reported = 0
         peer.reported_versions = current
         effects: list[Effect] = []
@@ -505,8 +572,12 @@ class AntiEntropy:
             self._counters.update_bytes_received += len(peer.incoming)
             lacking = self._apply(address, _decode(peer.incoming), effects, now_s)
             peer.incoming.clear()
+        if not lacking and not message.number:
+            return effects
         known = self._want(address, lacking, now_s)
-        return [*effects, Send(address, Want(self._generation(), message.number, known))]
+        if known or message.number:
+            effects.append(Send(address, Want(self._generation(), message.number, known)))
+        return effects
 
     def _apply(self, address: str, updates: list[Update], effects: list[Effect], now_s: float) -> list[int]:
         """Apply a peer's updates, and append the resulting effects to ``effects``.
@@ -516,6 +587,9 @@ class AntiEntropy:
         self._counters.updates_received += len(updates)
         changed: dict[str, bytes] = {}
         lacking: list[int] = []
+        # The answer to a request must end that request, which the shortcut does not do.
+        if not self._wanted or self._wanted.keys().isdisjoint([update.shard for update in updates]):
+            updates = self._catalog.follow(updates, changed)
         for update in updates:
             is_first_copy = not update.first and self._catalog.version(update.shard) == NOTHING
             try:

@@ -266,6 +266,16 @@ class Catalog:
                 self._drop(shard, self.version(shard))
             return None
 
+    def follow(self, updates: Iterable[Update], new: dict[str, bytes]) -> list[Update]:
+        """Apply the updates that only bring a writer's next values, and add those to ``new``. Return the others."""
+        others: list[Update] = []
+        for update in updates:
+            shard = self._shards[update.shard]
+            # A claim may be fulfilled by the update, and ``take`` checks that.
+            if shard.claim is not None or not shard.replica.follow(update, new):
+                others.append(update)
+        return others
+
     def take(self, update: Update) -> Mapping[str, bytes] | None:
         """Apply an update from a peer and return the new values, or ``None`` if an earlier update is missing.
 

@@ -1,8 +1,7 @@
-"""The published values of one tenure of a shard, as a Yjs document that other nodes copy.
+"""The published values of one tenure of a shard, as a document that other nodes copy.
 
-A document belongs to one tenure, identified by its epoch, so it only ever has one writer. That makes pycrdt safe to use
-as a map. It would resolve concurrent writes of a key by client id, ignoring the value versions, but there are no
-concurrent writes. (See Shapiro et al., "Conflict-free Replicated Data Types", 2011.)
+A document belongs to one tenure, identified by its epoch, so it only ever has one writer. Its clock counts the writes,
+and each key remembers the clock of its last one. So the changes since any clock can be found, merged by key.
 
 An update contains all changes since a given clock, and is applied as a whole. So a copy is always a past state of the
 writer's document, and any node can pass it on. A copy that may be damaged is discarded and fetched again.
@@ -10,8 +9,8 @@ writer's document, and any node can pass it on. A copy that may be damaged is di
 A new owner continues its own copy of the previous document, which becomes the new document's ``base``. A peer whose
 copy is no newer than that base therefore needs only the changes. Any other peer receives the document in full.
 
-pycrdt keeps a tombstone for each replaced value forever. When there are too many of them for the number of keys, the
-writer starts the document again under the next ``rotation``, and peers receive it in full.
+Within its tenure, the writer sends its changes as plain values. Every other update is a pycrdt map, which is built on
+demand: a whole copy, the start of a tenure, and a repair from another node's copy. ``legacy`` has a third form.
 
 The empty key holds the position in the shard's log up to which the document is complete. It also holds a digest of the
 writer's views, because another release of the program may publish different ones. While the writer is still catching
@@ -23,30 +22,23 @@ pycrdt is slow to import, so the modules that ``import actorkit`` loads must not
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Mapping
 from struct import Struct as Packing
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
-from pycrdt import Doc, Map, merge_updates, write_var_uint
 
 from actorkit.errors import UpdateRefused
+from actorkit.readmodel.legacy import Difference, Mirror
+from actorkit.readmodel.yjs import decode_map, encode_map
 
-_ROOT: Final = "m"
-_WRITER: Final = 1
-"""The Yjs client id of all CRDT documents. One id is enough, as a document has one writer at a time."""
 _MARKER: Final = ""
 _MARKING: Final = Packing(">QQ")
 _PARTITION_MARKING: Final = Packing(">Q?")
 _PARTIAL_VIEWS: Final = (1 << 64) - 1
 _REPLACED_MIN: Final = 32
 _REPLACED_PER_KEY: Final = 2
-_SMALL_CLOCK: Final = 64
-"""Up to this clock, a computed difference is nearly as short as a transaction's own update, and takes half the time."""
-_KEYS_MAX: Final = 16
-_RECENT_WRITES: Final = 16
-_RECENT_MAX_BYTES: Final = 1 << 16
+"""A document keeps this many tombstones for each of its keys, and at least ``_REPLACED_MIN``."""
 
 REMOVED: Final = b""
 """The value that ``Copy.apply`` reports for a key that the writer has removed."""
@@ -68,7 +60,7 @@ class Version(NamedTuple):
 NOTHING: Final = Version(0, 0, 0)
 
 
-class Update(msgspec.Struct, frozen=True, array_like=True):
+class Update(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A set of changes to a shard's CRDT document, in the form that is sent to a peer.
 
     It advances the document's write count (``Version.clock``) from ``first`` to ``last``.
@@ -81,14 +73,16 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     """The document's write count before these changes. A copy with a lower count cannot apply them."""
     last: int
     data: bytes
-    """The changes, in the update format of the CRDT library Yjs."""
+    """The changes, in the update format of the CRDT library Yjs. It is empty if ``values`` has them all."""
     base: Version | None = None
     """The version of an earlier tenure's document that this one continues, if the update is meant for such a copy."""
     keys: tuple[str, ...] | None = None
-    """The keys that the update sets, if it is one small transaction that removes none.
+    """The keys that a mirror's update sets, if it is one small transaction that removes none.
 
     The receiver reads them from its copy. An observer, which finds the keys of any update, would double its work.
     """
+    values: dict[str, bytes] | None = None
+    """The changes that follow those in ``data``. ``None`` marks the update of a mirror."""
 
     def fits(self, known: Version) -> bool:
         """Return whether a copy at the version ``known`` can apply this update by adding it to its own content."""
@@ -113,28 +107,22 @@ class Copy:
         """The generation of the shard's partition from which the values come, or 0 in the home partition."""
         self.is_partial = False
         """True while the writer is catching up with the shard's log."""
-        self._latest: Update | None = None
-        """The last update that was computed. It is cached because many peers need the same one."""
-        self._doc: Doc[Any]
-        self._map: Map[Any]
+        self._values: dict[str, bytes] = {}
+        """The content, with the marker. It shares its keys and values with the replica."""
+        self._clocks: dict[str, int] = {}
+        """For each key, a clock after which it has not changed. A removed key stays here, as a tombstone."""
+        self._horizon = 0
+        """The earliest clock since which the changes are known. A peer that is further behind gets all values."""
+        self._whole: tuple[int, bytes] | None = None
+        """A clock, and the pycrdt map of all values at that clock. It is cached because many peers may need it."""
+        self.mirror: Mirror | None = None
         if before is not None and before.clock:
-            self._doc, self._map = before.surrender()
             self.rotation = before.rotation
             self.clock = before.clock
-
-    def surrender(self) -> tuple[Doc[Any], Map[Any]]:
-        """Give up the pycrdt objects, to the copy or document that continues this one."""
-        return self._doc, self._map
-
-    @property
-    def unwritten(self) -> Iterable[str]:
-        """The keys whose changes are not in the pycrdt document yet."""
-        return ()
-
-    def _renew(self) -> None:
-        self._doc = Doc(client_id=_WRITER)
-        self._map = self._doc.get(_ROOT, type=Map)
-        self.clock = 0
+            self._values = before._values
+            self._clocks = before._clocks
+            self._horizon = before._horizon
+            self.mirror = before.mirror
 
     @property
     def version(self) -> Version:
@@ -152,68 +140,113 @@ class Copy:
             return self._update(known.clock)
         return self._update(0)
 
-    def _update(self, first: int) -> Update:
-        update = self._latest
-        if update is None or (update.rotation, update.first, update.last) != (self.rotation, first, self.clock):
-            with _ConvertingFailures(self.shard):
-                data = self._changes_since(first)
-            update = Update(self.shard, self.epoch, self.rotation, first, self.clock, data)
-            self._latest = update
-        return update
+    def _update(self, first: int, base: Version | None = None) -> Update:
+        if self.mirror is not None:
+            _, last, data, keys = self.mirror.since(first, self._values)
+            return Update(self.shard, self.epoch, self.rotation, first, last, data, base, keys)
+        if first and first >= self._horizon:
+            data = encode_map(self.shard, self._changes_since(first))
+            return Update(self.shard, self.epoch, self.rotation, first, self.clock, data, base, values={})
+        if self._whole is None or self._whole[0] < self._horizon:
+            self._whole = self.clock, encode_map(self.shard, self._values)
+        clock, data = self._whole
+        return Update(self.shard, self.epoch, self.rotation, 0, self.clock, data, values=self._changes_since(clock))
 
-    def _changes_since(self, first: int) -> bytes:
-        return self._doc.get_update(_state(first))
+    def drop_cache(self) -> None:
+        """Free the map that was built for a whole copy."""
+        self._whole = None
+
+    def _changes_since(self, first: int) -> dict[str, bytes]:
+        return {key: self._values.get(key, REMOVED) for key, clock in self._clocks.items() if clock > first}
+
+    def follow(self, update: Update) -> dict[str, bytes] | None:
+        """A shortcut for ``apply``, for the writer's next values. Do nothing and return ``None`` for other updates."""
+        values = update.values
+        if values is None or update.data or _MARKER in values or REMOVED in values.values():
+            return None
+        last = update.last
+        if update.epoch != self.epoch or update.rotation != self.rotation or not update.first <= self.clock < last:
+            return None
+        self.clock = last
+        self._values |= values
+        clocks = self._clocks
+        for key in values:
+            clocks[key] = last
+        return values
 
     def apply(self, update: Update) -> dict[str, bytes]:
         """Apply an update that builds on this copy's content, and return the values that it changed.
 
         Raises ``UpdateRefused`` if the update is damaged or incomplete. The copy must then be discarded.
         """
-        if update.rotation != self.rotation or not self.clock:
-            self._renew()
-        with _ConvertingFailures(self.shard):
-            if update.keys is not None and update.first == self.clock:
-                with self._doc.transaction():
-                    self._integrate(update)
-                    values = {key: bytes(self._map[key]) for key in update.keys}
-            else:
-                values = self._apply_observed(update)
-        self._latest = None
-        self.rotation = update.rotation
+        if update.rotation != self.rotation:
+            self.rotation = update.rotation
+            self.clock = 0
+            self._values = {}
+            self._clocks = {}
+            self._whole = None
+        values = self._decode(update)
+        self._clocks |= dict.fromkeys(values, update.last)
+        if not update.first:
+            self._horizon = update.last
         self.clock = update.last
-        marker = values.pop(_MARKER, None)
-        if marker is not None:
-            self.position, self.views = _MARKING.unpack_from(marker)
-            self.is_partial = self.views == _PARTIAL_VIEWS
-            if len(marker) > _MARKING.size:
-                self.generation, self.is_partial = _PARTITION_MARKING.unpack_from(marker, _MARKING.size)
-        return values
+        changed = self._store(values)
+        changed.pop(_MARKER, None)
+        marker = self._values.get(_MARKER)
+        if marker is None:
+            raise UpdateRefused(f"an update of shard {self.shard}", "it lacks the log position")
+        self.position, self.views = _MARKING.unpack_from(marker)
+        self.is_partial = self.views == _PARTIAL_VIEWS
+        if len(marker) > _MARKING.size:
+            self.generation, self.is_partial = _PARTITION_MARKING.unpack_from(marker, _MARKING.size)
+        return changed
 
-    def _apply_observed(self, update: Update) -> dict[str, bytes]:
-        changes: dict[str, Any] = {}
+    def _decode(self, update: Update) -> dict[str, bytes]:
+        if update.first > self.clock:
+            raise UpdateRefused(f"an update of shard {self.shard}", "an earlier update is missing")
+        if update.values is None:
+            if not self.clock:
+                self.mirror = Mirror(self.shard)
+            if self.mirror is None:
+                raise UpdateRefused(f"an update of shard {self.shard}", "it continues a document of an older release")
+            return self.mirror.apply(Difference(update.first, update.last, update.data, update.keys))
+        self.mirror = None
+        if not update.first:
+            # A whole copy has no tombstones. The keys that it lacks have been removed.
+            return dict.fromkeys(self._values, REMOVED) | decode_map(self.shard, update.data) | update.values
+        if update.data:
+            return decode_map(self.shard, update.data) | update.values
+        return update.values
 
-        def note(event: Any) -> None:
-            changes.update(event.keys)
+    def _store(self, values: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Return the values that were not here already. An update may repeat some."""
+        changed = {key: data for key, data in values.items() if self._values.get(key, REMOVED) != data}
+        self._values |= changed
+        if REMOVED in values.values():
+            for key, data in changed.items():
+                if data == REMOVED:
+                    del self._values[key]
+            self._limit_tombstones()
+        return changed
 
-        observer = self._map.observe(note)
-        try:
-            self._integrate(update)
-        finally:
-            self._map.unobserve(observer)
-        # Sort the keys: pycrdt's order varies, which would make simulations non-deterministic.
-        return {key: bytes(changes[key].get("newValue", REMOVED)) for key in sorted(changes)}
+    def _has_too_many_tombstones(self, keys_and_tombstones: int) -> bool:
+        live = len(self._values)
+        return keys_and_tombstones - live > max(_REPLACED_MIN, _REPLACED_PER_KEY * live)
 
-    def _integrate(self, update: Update) -> None:
-        self._doc.apply_update(update.data)
-        if self._doc.get_state() != _state(update.last):
-            raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
+    def _limit_tombstones(self) -> None:
+        if self._has_too_many_tombstones(len(self._clocks)):
+            self._forget_history()
+
+    def _forget_history(self) -> None:
+        self._horizon = self.clock
+        # Only a new dict frees the room of removed keys.
+        self._values = dict(self._values.items())
+        self._clocks = dict.fromkeys(self._values, 0)
+        self._whole = None
 
 
 class Document(Copy):
-    """The CRDT document in which this node writes the published values of a shard that it owns.
-
-    Changes are written to pycrdt only when a peer needs an update, and then only the newest value of each key.
-    """
+    """The CRDT document in which this node writes the published values of a shard that it owns."""
 
     def __init__(
         self,
@@ -237,50 +270,78 @@ class Document(Copy):
         self._entries = entries
         self.base = NOTHING
         """The version of the earlier tenure's document that this one continues, until it is started again."""
-        self._recent: deque[Update] = deque(maxlen=_RECENT_WRITES)
-        """The updates of the latest writes. Unlike a computed difference, they do not list every replaced value."""
+        self._is_marker_due = True
+        """True if the marker in ``_values`` is outdated. It is encoded when a peer needs it."""
+        self._flushed = 0
+        """The clock at the last flush, which was in ``_flushed_rotation``."""
+        self._flushed_rotation = 0
         if before is not None and before.clock:
-            self.base = Version(before.epoch, before.rotation, before.clock)
-            self._unwritten: dict[str, None] = dict.fromkeys([_MARKER, *before.unwritten, *differing])
+            self.base = before.version
+            self._marker_changed()
+            for key in differing:
+                self.changed(key)
         else:
-            self._begin()
+            self._values = {_MARKER: self._marker(), **entries}
+            self._rotate()
 
-    def _begin(self) -> None:
-        self._renew()
+    def _rotate(self) -> None:
         self.rotation += 1
+        self.clock = len(self._values)
         self.base = NOTHING
-        self._recent.clear()
-        self._unwritten = {_MARKER: None, **dict.fromkeys(self._entries)}
+        self._forget_history()
 
-    @property
-    def version(self) -> Version:
-        """The document's version, counting the changes that have not been written to pycrdt yet."""
-        return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
+    def _start_mirror(self) -> None:
+        self._rotate()
+        self.mirror = Mirror(self.shard, self._values)
 
-    @property
-    def unwritten(self) -> Iterable[str]:
-        return self._unwritten
+    def keep_mirror(self, *, is_needed: bool) -> bool:
+        """Start or end the form that ``legacy`` describes. Return whether the document has changed."""
+        if is_needed == (self.mirror is not None):
+            return False
+        if is_needed:
+            self._start_mirror()
+        else:
+            self.mirror = None
+            # The copies drop their mirrors when they receive this change.
+            self._marker_changed()
+        return True
 
     def changed(self, key: str) -> None:
-        """Record that the value of ``key`` has changed, so that the next update for a peer includes it."""
-        self._unwritten[key] = None
+        """Record that the entries have a new value of ``key``, or have lost the key."""
+        data = self._entries.get(key)
+        if data is not None:
+            self._values[key] = data
+        elif key != _MARKER:
+            self._values.pop(key, None)
+        if self.mirror is None:
+            self.clock += 1
+        else:
+            self.clock = self.mirror.changed(key)
+        # The key moves to the end, so the latest changes are found without a look at the others.
+        self._clocks.pop(key, None)
+        self._clocks[key] = self.clock
 
     def removed(self, keys: Iterable[str]) -> None:
         """Record that these keys have left the entries."""
-        self._unwritten.update(dict.fromkeys(keys))
-        self._compact()
+        for key in keys:
+            self.changed(key)
+        self._limit_tombstones()
 
     def reached(self, position: int) -> None:
         """Record that the document's values reflect the shard's log up to ``position``."""
         if position > self.position:
             self.position = position
-            self._unwritten[_MARKER] = None
+            self._marker_changed()
 
     def completed(self, position: int) -> None:
         """Record that a partial document now has all values up to ``position``."""
         self.position = position
         self.is_partial = False
-        self._unwritten[_MARKER] = None
+        self._marker_changed()
+
+    def _marker_changed(self) -> None:
+        self._is_marker_due = True
+        self.changed(_MARKER)
 
     def _marker(self) -> bytes:
         marker = _MARKING.pack(self.position, _PARTIAL_VIEWS if self.is_partial else self.views)
@@ -288,98 +349,58 @@ class Document(Copy):
             marker += _PARTITION_MARKING.pack(self.generation, self.is_partial)
         return marker
 
+    def _write_marker(self) -> None:
+        self._is_marker_due = False
+        self._values[_MARKER] = self._marker()
+
+    def flush(self) -> Update | Version:
+        """Return the changes since the last flush as plain values, or else the version that peers have from it."""
+        first = self._flushed
+        rotation = self._flushed_rotation
+        self._flushed = self.clock
+        self._flushed_rotation = self.rotation
+        if rotation != self.rotation:
+            return self.base
+        return self._plain(first) or Version(self.epoch, rotation, first)
+
+    def skip_flush(self) -> None:
+        """Leave the changes until now out of the next flush."""
+        self._flushed = self.clock
+        self._flushed_rotation = self.rotation
+
+    def _plain(self, first: int) -> Update | None:
+        """Return the changes since a clock of this tenure as plain values, if they can travel in that form."""
+        if self.mirror is not None or first < self._horizon or first < self.base.clock:
+            return None
+        if self._is_marker_due:
+            self._write_marker()
+        values: dict[str, bytes] = {}
+        held = self._values
+        for key, clock in reversed(self._clocks.items()):
+            if clock <= first:
+                break
+            values[key] = held.get(key, REMOVED)
+        if len(values) > 1:
+            values = dict(reversed(values.items()))
+        return Update(self.shard, self.epoch, self.rotation, first, self.clock, b"", None, None, values)
+
     def missing(self, known: Version) -> Update | None:
-        """Write the pending changes, and return the update for a peer at the version ``known``, if it needs one."""
+        if self._is_marker_due:
+            self._write_marker()
+        if self.mirror is None:
+            return self._missing(known)
+        if self._has_too_many_tombstones(self.clock):
+            self._start_mirror()
         try:
             return self._missing(known)
         except UpdateRefused:
-            # The pycrdt document may be damaged. Rebuild it from the entries.
-            self._begin()
+            # The mirror may be damaged.
+            self._start_mirror()
             return self._missing(known)
 
     def _missing(self, known: Version) -> Update | None:
-        self._write()
+        if known.epoch == self.epoch and known.rotation == self.rotation and known.clock < self.clock:
+            return self._plain(known.clock) or self._update(known.clock)
         if known.clock and known.leads_to(self.base):
-            return msgspec.structs.replace(self._update(known.clock), base=self.base)
+            return self._update(known.clock, self.base)
         return super().missing(known)
-
-    def _changes_since(self, first: int) -> bytes:
-        if not first or not self._recent or first < self._recent[0].first:
-            return super()._changes_since(first)
-        writes = [each.data for each in self._recent if each.last > first]
-        return writes[0] if len(writes) == 1 else merge_updates(*writes)
-
-    def _compact(self) -> None:
-        live = len(self._entries) + 1
-        if self.clock + len(self._unwritten) - live > max(_REPLACED_MIN, _REPLACED_PER_KEY * live):
-            self._begin()
-
-    def _write(self) -> None:
-        self._compact()
-        if not self._unwritten:
-            return
-        values = {key: self._entries.get(key, REMOVED) if key else self._marker() for key in self._unwritten}
-        first = self.clock
-        with _ConvertingFailures(self.shard):
-            if first > _SMALL_CLOCK:
-                data = self._write_observed(values)
-            else:
-                data = self._write_compared(values)
-        self.clock += len(values)
-        self._unwritten.clear()
-        keys = None
-        if len(values) <= _KEYS_MAX and REMOVED not in values.values():
-            keys = tuple(values)
-        self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data, None, keys)
-        if first > _SMALL_CLOCK:
-            self._recent.append(self._latest)
-        while len(self._recent) > 1 and sum(len(each.data) for each in self._recent) > _RECENT_MAX_BYTES:
-            self._recent.popleft()
-
-    def _write_compared(self, values: Mapping[str, bytes]) -> bytes:
-        with self._doc.transaction():
-            self._set(values)
-            return self._doc.get_update(_state(self.clock))
-
-    def _write_observed(self, values: Mapping[str, bytes]) -> bytes:
-        written: list[bytes] = []
-        observer = self._doc.observe(lambda event: written.append(event.update))
-        try:
-            with self._doc.transaction():
-                self._set(values)
-        finally:
-            self._doc.unobserve(observer)
-        return written[0]
-
-    def _set(self, values: Mapping[str, bytes]) -> None:
-        for key, data in values.items():
-            # A removal alone would not advance the clock, so it is written first.
-            self._map[key] = data
-            if data == REMOVED:
-                del self._map[key]
-
-
-def _state(clock: int) -> bytes:
-    """Return the Yjs state vector of a document that has all changes before ``clock``."""
-    if not clock:
-        return b"\0"
-    return b"\1" + write_var_uint(_WRITER) + write_var_uint(clock)
-
-
-class _ConvertingFailures:
-    """Converts any failure inside pycrdt to ``UpdateRefused``. Exceptions such as ``KeyboardInterrupt`` pass through.
-
-    A Rust panic is not an ``Exception``. It is recognized by name, because each extension module has its own class.
-    """
-
-    def __init__(self, shard: int) -> None:
-        self._shard = shard
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is None or isinstance(error, UpdateRefused):
-            return
-        if isinstance(error, Exception) or any(each.__name__ == "PanicException" for each in type(error).__mro__):
-            raise UpdateRefused(f"an update of shard {self._shard}", f"pycrdt failed: {error!r}") from error

@@ -21,6 +21,8 @@ class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel
     """The time of the request on the sender's clock. The reply repeats it, so the sender can bound the reply's age."""
     after: int = 0
     """The number of the last ``Digest`` that the sender has received, if it wants only what has changed since."""
+    is_awaited: bool = False
+    """True if a reader waits for the receiver's latest values, which the receiver then flushes at once."""
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -65,13 +67,11 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):
-    """A message that carries one piece of an encoded list of ``Update`` objects.
-
-    The next piece is sent after the receiver has acknowledged this one with a ``Want``.
-    """
+    """A message that carries a *pack*, which is an encoded list of ``Update`` objects, or one piece of a large pack."""
 
     generation: int
     number: int
+    """Unless it is 0, the sender waits until the receiver has acknowledged this number with a ``Want``."""
     begin: int
     """The offset of ``data`` in the whole encoded list of updates, in bytes."""
     data: bytes

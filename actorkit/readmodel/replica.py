@@ -57,7 +57,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from actorkit.readmodel.documents import REMOVED, Copy, Document
+from actorkit.readmodel.documents import REMOVED, Copy, Document, Update
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
 
 _BEHIND_ALL: Final = 1
@@ -129,6 +129,23 @@ class Replica:
         self.lacking = {}
         self._differing = {}
         self._withheld = {}
+
+    def follow(self, update: Update, new: dict[str, bytes]) -> bool:
+        """A shortcut for ``merge``, for the writer's next values when all keys are equal. Add them to ``new``.
+
+        Do nothing and return False in any other case.
+        """
+        if self.document is None or self._differing or self.lacking:
+            return False
+        values = self.document.follow(update)
+        if values is None:
+            return False
+        for key, data in values.items():
+            if self._keep(key, data):
+                new[key] = data
+            elif self.entries[key] != data:
+                self._differing[key] = True
+        return True
 
     def merge(
         self, document: Copy, values: dict[str, bytes], *, is_whole: bool, lacking: Collection[str]

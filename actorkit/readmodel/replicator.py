@@ -22,16 +22,17 @@ from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Pause,
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.documents import REMOVED
+from actorkit.readmodel.flush_pace import FlushPace
 from actorkit.readmodel.freshness import ASK_S, Freshness
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.positions import Positions
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters, without_identity
 from actorkit.remoting.events import Peer
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 
 _log = structlog.get_logger("actorkit.readmodel")
-_PEERS_AT_ONCE: Final = 10
 _AGE_KEPT_S: Final = 0.05
 _LOG_INTERVAL_S: Final = 60.0
 _HAND_OFF_DELAY_MAX_S: Final = 60.0
@@ -138,6 +139,8 @@ class Replicator:
         self._copying: dict[str, tuple[int, float]] = {}
         """The peers for which hand-offs wait, each with its progress and the time at which that last grew."""
         self._flush_timer: asyncio.Handle | None = None
+        self._flush_due_s = 0.0
+        self._pace = FlushPace(settings.flush_s, self._loop.time())
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
         """The cache of ``oldest_s``: the time at which it was computed, and its value."""
@@ -169,8 +172,16 @@ class Replicator:
         """Whether a node of release 0.3.0 or earlier is a member. Such a node needs the key of every deletion."""
         return bool(self._core.older)
 
-    def set_peers(self, addresses: Iterable[str], *, older: Collection[str] = ()) -> None:
-        """Set the addresses of the other nodes that are reachable, and of all members of earlier releases."""
+    def set_peers(self, addresses: Iterable[str], *, older: Collection[str] = (), legacy: Collection[str] = ()) -> None:
+        """Set the addresses of the other nodes that are reachable.
+
+        ``older`` has all members of release 0.3.0 and earlier, and ``legacy`` all of release 0.4.0 and earlier.
+        """
+        had_legacy_members = bool(self._core.legacy)
+        self._core.legacy = legacy
+        if bool(legacy) != had_legacy_members:
+            for shard in range(self.catalog.shards):
+                self._mirror_for_legacy_members(shard)
         had_older_members = self.has_older_members
         self._core.older = older
         if older and not had_older_members:
@@ -190,8 +201,14 @@ class Replicator:
     def published(self, shard: int, key: str, data: bytes) -> None:
         """Record a locally computed value, and schedule sending it if this node writes the shard's CRDT document."""
         if self.catalog.put(shard, key, data):
+            self._pace.values += 1
             if self._core.older:
                 self.catalog.put(shard, without_identity(key), data)
+            self._flush_later(shard)
+
+    def _mirror_for_legacy_members(self, shard: int) -> None:
+        document = self.catalog.written_here(shard)
+        if document is not None and document.keep_mirror(is_needed=bool(self._core.legacy)):
             self._flush_later(shard)
 
     def _repeat_for_older_members(self, shard: int) -> None:
@@ -209,6 +226,7 @@ class Replicator:
     def begin(self, shard: int, epoch: int, position: int | None = None) -> None:
         """Start replicating a shard that this node has acquired under ``epoch``. See ``Catalog.begin``."""
         if self.catalog.begin(shard, epoch, position):
+            self._mirror_for_legacy_members(shard)
             if self.has_older_members:
                 self._repeat_for_older_members(shard)
             self._flush_later(shard)
@@ -257,10 +275,27 @@ class Replicator:
     def _flush_later(self, shard: int) -> None:
         self._core.changed(shard)
         if self._flush_timer is None and self._core.peers:
-            gather_s = self._settings.flush_s * max(1.0, len(self._core.peers) / _PEERS_AT_ONCE)
-            # After a quiet period, flush without delay, but still collect the changes of this loop iteration.
-            wait_s = max(0.0, self._flushed_s + gather_s - self._loop.time())
-            self._flush_timer = self._loop.call_later(wait_s, self._flush)
+            peers = len(self._core.peers)
+            if self._core.legacy:
+                # The readers on those members cannot say that they wait.
+                self._flush_after(self._pace.calm_s(peers))
+            else:
+                self._flush_after(self._pace.interval_s(peers))
+
+    def _flush_after(self, interval_s: float) -> None:
+        self._flush_due_s = self._flushed_s + interval_s
+        # After a quiet period, flush without delay, but still collect the changes of this loop iteration.
+        self._flush_timer = self._loop.call_later(max(0.0, self._flush_due_s - self._loop.time()), self._flush)
+
+    def _flush_for_reader(self) -> None:
+        if self._flush_timer is None:
+            return
+        interval_s = self._pace.awaited_s(len(self._core.peers))
+        if self._flushed_s + interval_s <= self._loop.time():
+            self._flush_now()
+        elif self._flushed_s + interval_s < self._flush_due_s:
+            self._flush_timer.cancel()
+            self._flush_after(interval_s)
 
     def _flush_now(self) -> None:
         if self._flush_timer is not None:
@@ -275,17 +310,24 @@ class Replicator:
     # ---------------------------------------------------------------------------------------------------------- effects
 
     def _take(self, sender: Peer, message: Any) -> None:
-        if not self._is_off:
-            if isinstance(message, Digest) and message.strain:
-                self._strain.note_peer(message.strain)
-            self._carry_out(self._core.take(sender.address, message, self._clock.lease_s()))
-            self.freshness.check()
+        if self._is_off:
+            return
+        if sender.version < Since.PACKS and sender.address not in self._core.legacy:
+            # After a rollback, a node can connect before its new member record is known. It will ask again.
+            return
+        if isinstance(message, Digest) and message.strain:
+            self._strain.note_peer(message.strain)
+        if isinstance(message, DigestRequest) and message.is_awaited:
+            self._flush_for_reader()
+        self._carry_out(self._core.take(sender.address, message, self._clock.lease_s()))
+        self.freshness.check()
 
     def _carry_out(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 self._send(effect)
             elif isinstance(effect, Changed):
+                self._pace.values += len(effect.values)
                 self._changed(effect.values)
             elif isinstance(effect, Pause):
                 self._tasks.begin(self._resume_after(effect))
@@ -310,6 +352,7 @@ class Replicator:
         while True:
             await asyncio.sleep(self._settings.round_s)
             self._tick()
+            self._pace.measure(self._loop.time())
             self._core.strain = self._strain.own_level
             self._core.filled = self._filled()
             self._carry_out(self._core.round(self._clock.lease_s()))

@@ -9,9 +9,9 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     """Settings for replicating published values to all nodes of a cluster."""
 
     flush_s: float = 0.01
-    """How long a node collects changes to its views before it sends them to the other nodes. With more than ten peers,
-    the time grows in proportion to their number. A longer time means fewer and larger messages, but other nodes see
-    changes later.
+    """How long a node collects changes to its views before it sends them to the other nodes. After a quiet period, or
+    for a reader with a write token, it sends them at once. In a busy cluster the time grows up to fivefold, but not
+    beyond 50 ms. With more than ten peers, it then grows in proportion to their number.
     """
     round_s: float = 0.25
     """The interval at which a node compares the versions of its views with `round_peers` other nodes. It determines how
@@ -21,7 +21,7 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     round_peers: int = 2
     """The number of peers with which a node compares the versions of its views every `round_s`."""
     batch_bytes: int = 1 << 16
-    """The maximum number of bytes that a node sends to one peer before it waits for an acknowledgement. Unsent changes
+    """The number of bytes after which a node stops sending to a peer, and waits for an acknowledgement. Unsent changes
     are merged by key, so the backlog is bounded by the number of keys. Larger batches let a distant node catch up
     sooner, but block its event loop for longer (about 5 ms for 64 KiB of small values).
     """

@@ -69,6 +69,8 @@ class Since:
     """The step keys of a new run follow from its journal and its arguments too."""
     UNQUOTED_KEYS: Final = 5
     """An ``Api`` takes a quoted idempotency key for the same key without quotes."""
+    PACKS: Final = 5
+    """Nodes know the read model's packed updates."""
     WARM_UP: Final = 5
     """Nodes know the messages of a warm-up."""
     ORDER_BY_NODE: Final = 5

@@ -24,6 +24,7 @@ from actorkit.readmodel.documents import NOTHING
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
+from actorkit.remoting import PROTOCOL_VERSIONS
 from actorkit.wire.codec import Codec
 from bench.views.shown import CAPACITY, Availability, Shown
 
@@ -86,6 +87,7 @@ class Messenger:
     def __init__(self, network: Network, address: str) -> None:
         self._network = network
         self.address = address
+        self.version = PROTOCOL_VERSIONS[1]
 
     def register(self, message_type: type[Any], receive: Callable[[Any, Any], None]) -> None:
         self._network.register(self.address, message_type, receive)
@@ -195,7 +197,7 @@ def document_bytes(node: Node) -> int:
     assert node.replicator is not None
     catalog = node.replicator.catalog
     updates = (catalog.missing(shard, NOTHING) for shard in range(catalog.shards))
-    return sum(len(update.data) for update in updates if update is not None)
+    return sum(len(msgspec.msgpack.encode(update)) for update in updates if update is not None)
 
 
 def rss_bytes() -> int:

@@ -1,0 +1,54 @@
+"""Decides how often a node sends its changed values to its peers.
+
+Each flush costs every peer a message and some work for each shard, however few values it has. So a busy cluster
+flushes less often. The measure is the rate of values in the whole cluster, because every node pays for all of them.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+_CALM_PER_S: Final = 400.0
+"""Above this rate of values, the interval grows in proportion to the rate."""
+_GROWTH_MAX: Final = 5.0
+_BUSY_MAX_S: Final = 0.05
+_AWAITED_S: Final = 0.005
+_PEERS_AT_ONCE: Final = 10
+
+
+class FlushPace:
+    """The shortest time between two flushes."""
+
+    def __init__(self, flush_s: float, now_s: float) -> None:
+        self._flush_s = flush_s
+        self._interval_s = flush_s
+        self._measured_s = now_s
+        self.values = 0
+        """The number of values that this node has published or received since the last ``measure``."""
+
+    def measure(self, now_s: float) -> None:
+        """Adapt the interval to the rate of values since the last call."""
+        if now_s <= self._measured_s:
+            return
+        growth = min(self.values / (now_s - self._measured_s) / _CALM_PER_S, _GROWTH_MAX)
+        self._interval_s = max(self._flush_s, min(growth * self._flush_s, _BUSY_MAX_S))
+        self._measured_s = now_s
+        self.values = 0
+
+    def interval_s(self, peers: int) -> float:
+        """Return the interval at the present load."""
+        return _scaled(self._interval_s, peers)
+
+    def calm_s(self, peers: int) -> float:
+        """Return the interval without load."""
+        return _scaled(self._flush_s, peers)
+
+    def awaited_s(self, peers: int) -> float:
+        """Return the interval while a reader waits. Without one, each peer's request would cause a message to all."""
+        return _scaled(_AWAITED_S, peers)
+
+
+def _scaled(interval_s: float, peers: int) -> float:
+    return interval_s * max(1.0, peers / _PEERS_AT_ONCE)
