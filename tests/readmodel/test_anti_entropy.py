@@ -58,10 +58,12 @@ def test_a_node_that_has_never_flushed_sends_its_first_peer_each_value_once() ->
 
 
 @pytest.mark.parametrize("delay_s", [0.001, 0.03], ids=["near", "far"])
-def test_a_peer_is_sent_no_change_twice(monkeypatch: pytest.MonkeyPatch, delay_s: float) -> None:
+def test_a_peer_is_sent_no_change_of_a_mirror_twice(monkeypatch: pytest.MonkeyPatch, delay_s: float) -> None:
     """A document can be ahead of its last flush when it is sent: it has started again, or the peer was not ready."""
     village = started(Village(1, nodes=3, shards=1))
     village.delay_s = (delay_s, 2 * delay_s)
+    for node in village.nodes:
+        node.set_legacy({"old"})
     rotations: set[int] = set()
     take = Catalog.take
 
@@ -115,10 +117,10 @@ def test_documents_that_are_rewritten_all_the_time_and_travel_in_tiny_parts_neve
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(documents, "_REPLACED_MIN", 2)
-    _trouble(seed, batch_bytes=40)
+    _trouble(seed, batch_bytes=40, has_old_members=True)
 
 
-def _trouble(seed: int, batch_bytes: int = 1 << 16) -> None:
+def _trouble(seed: int, batch_bytes: int = 1 << 16, *, has_old_members: bool = False) -> None:
     """Nodes come, go and fail, shards change hands, and messages are lost. What is shown is looked at all the time."""
     settings = ReadModelSettings(answer_timeout_s=1.0, batch_bytes=batch_bytes)
     village = Village(seed, nodes=4, shards=6, settings=settings)
@@ -130,6 +132,8 @@ def _trouble(seed: int, batch_bytes: int = 1 << 16) -> None:
     for _ in range(400):
         village.run(random.random() * 0.05)
         _one_trouble(village, random)
+        if has_old_members and random.random() < 0.1:
+            random.choice(village.living).set_legacy(random.choice([set(), {"old"}]))
         for node in village.living:
             seen = before.setdefault(node.address, {})
             assert all(node.shown[key] >= value_version for key, value_version in seen.items())
@@ -276,7 +280,7 @@ def sent(effects: object) -> Updates:
     return effect.message
 
 
-def test_one_message_is_on_its_way_to_a_peer_at_a_time_and_what_waits_for_it_is_no_more_than_the_shards() -> None:
+def test_nothing_is_sent_before_an_acknowledgement_and_what_waits_for_it_is_no_more_than_the_shards() -> None:
     node, message = one_and_its_peer()
     for sequence in range(2, 1000):
         node.publish(0, "a/b/0", value_version_of(sequence, 1))

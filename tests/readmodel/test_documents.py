@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pycrdt import Doc, Map
 
@@ -27,12 +27,26 @@ def value(sequence: int, payload: bytes = b"x") -> bytes:
     return versioned(value_version_of(sequence, 0), payload)
 
 
+@pytest.fixture(params=[False, True], ids=["packed", "mirrored"], autouse=True)
+def is_mirrored(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    monkeypatch.setattr(Written, "is_mirrored", request.param)
+    return request.param
+
+
+only_mirrored = pytest.mark.parametrize("is_mirrored", [True], ids=["mirrored"], indirect=True)
+only_packed = pytest.mark.parametrize("is_mirrored", [False], ids=["packed"], indirect=True)
+
+
 class Written:
     """A document, and the values that it is about."""
+
+    is_mirrored = False
 
     def __init__(self, entries: dict[str, bytes] | None = None, position: int = 0) -> None:
         self.entries = dict(entries or {})
         self.document = Document(SHARD, EPOCH, self.entries, position=position)
+        self.document.keep_mirror(is_needed=self.is_mirrored)
+        self.first_rotation = self.document.rotation
 
     def put(self, entries: dict[str, bytes]) -> None:
         for key, data in entries.items():
@@ -59,8 +73,10 @@ class Reader:
 
 
 def held(copy: Copy) -> dict[str, bytes]:
-    """What pycrdt has."""
-    values = copy._doc.get("m", type=Map)
+    """The content of the mirror, or else of the copy itself."""
+    values: Any = copy._values
+    if copy.mirror is not None:
+        values = copy.mirror._yjs.map
     return {key: bytes(values[key]) for key in values.keys() if key}  # noqa: SIM118 - iterating over a Map costs more
 
 
@@ -95,7 +111,7 @@ def test_equal_questions_get_the_same_answer_until_something_changes() -> None:
     written = Written({"a": value(1)})
     update = written.document.missing(NOTHING)
     assert update is not None
-    assert written.document.missing(NOTHING) is update
+    assert written.document.missing(NOTHING).data is update.data
     assert written.document.missing(Version(EPOCH, update.rotation, update.last)) is None
     written.put({"a": value(2)})
     again = written.document.missing(NOTHING)
@@ -103,6 +119,7 @@ def test_equal_questions_get_the_same_answer_until_something_changes() -> None:
     assert again.last == update.last + 1
 
 
+@only_mirrored
 def test_what_nobody_asks_for_is_not_written_and_counts_all_the_same() -> None:
     written = Written({"a": value(1)})
     written.document.missing(NOTHING)
@@ -137,6 +154,7 @@ def test_a_small_update_is_applied_without_an_observer(monkeypatch: pytest.Monke
         assert reader.pull(written.document) == {"0": value(sequence)}
 
 
+@only_mirrored
 def test_an_update_brings_the_same_values_with_its_keys_as_without() -> None:
     """Release 0.3.0 sends none."""
     rng = random.Random(1)
@@ -182,6 +200,7 @@ steps = st.lists(
 
 
 @pytest.mark.thorough
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps)
 def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: list[tuple[str, Any]]) -> None:
     written = Written({"0": value(1)}, position=1)
@@ -217,9 +236,10 @@ def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: 
 # ------------------------------------------------------------------------------------------------------------ rotation
 
 
-@pytest.mark.long_cases("5")
+@pytest.mark.long_cases("mirrored-5")
 @pytest.mark.parametrize("keys", [1, 5, 300])
 @pytest.mark.slow
+@only_mirrored
 def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:
     """10^5 updates; bounded at any time, not only in the end."""
     names = [f"Pool/availability/pool-{n:05d}" for n in range(keys)]
@@ -235,7 +255,7 @@ def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:
         if sequence % 7 == 0:
             reader.pull(written.document)
         if sequence % 997 == 0:
-            largest = max(largest, len(written.document._doc.get_update()))
+            largest = max(largest, len(written.document.mirror._yjs.doc.get_update()))
             longest = max(longest, written.document.clock)
     reader.pull(written.document)
     assert reader.entries == written.entries
@@ -244,6 +264,7 @@ def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:
     assert longest <= 3 * (keys + 1) + 33
 
 
+@only_mirrored
 def test_what_was_never_pulled_before_a_document_was_begun_anew_is_not_lost() -> None:
     written = Written({"a": value(1), "b": value(1)}, position=1)
     reader = Reader()
@@ -252,7 +273,7 @@ def test_what_was_never_pulled_before_a_document_was_begun_anew_is_not_lost() ->
     for sequence in range(3, 50):
         written.put({"a": value(sequence)})
         written.document.missing(NOTHING)
-    assert written.document.rotation == 2
+    assert written.document.rotation == written.first_rotation + 1
     reader.pull(written.document)
     assert reader.entries == {"a": value(49), "b": value(2, b""), "c": value(1)}
 
@@ -262,7 +283,7 @@ def test_growing_is_no_reason_to_begin_anew() -> None:
     for n in range(1_000):
         written.put({f"{n}": value(1)})
         written.document.missing(NOTHING)
-    assert written.document.rotation == 1
+    assert written.document.rotation == written.first_rotation
 
 
 def test_the_same_writes_give_the_same_bytes() -> None:
@@ -305,6 +326,27 @@ def two_updates() -> tuple[Update, Update]:
     return first, second
 
 
+def copy_and_repair() -> tuple[Copy, Update]:
+    """A copy that lacks a change, and that change from another copy."""
+    first, second = two_updates()
+    behind = Copy(SHARD, EPOCH)
+    behind.apply(first)
+    ahead = Copy(SHARD, EPOCH)
+    ahead.apply(first)
+    ahead.apply(second)
+    return behind, ahead.missing(behind.version)
+
+
+@only_packed
+def test_whole_copies_that_are_cut_off_and_changes_after_a_gap_are_refused() -> None:
+    first, second = two_updates()
+    cut_off = [msgspec.structs.replace(first, data=first.data[:length]) for length in range(len(first.data))]
+    for wrong in (*cut_off, second):
+        with pytest.raises(UpdateRefused):
+            Copy(SHARD, EPOCH).apply(wrong)
+
+
+@only_mirrored
 def test_updates_that_are_cut_off_or_say_another_clock_or_client_are_refused() -> None:
     first, second = two_updates()
     other: Doc[Any] = Doc(client_id=99)
@@ -322,26 +364,23 @@ def test_updates_that_are_cut_off_or_say_another_clock_or_client_are_refused() -
 
 @pytest.mark.parametrize("error", [PanicException("bounds"), ValueError("cannot decode")])
 def test_where_pycrdt_fails_the_update_is_refused(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
-    first, second = two_updates()
-    copy = Copy(SHARD, EPOCH)
-    copy.apply(first)
-    monkeypatch.setattr(copy._doc, "apply_update", failing(error))
+    copy, second = copy_and_repair()
+    monkeypatch.setattr(Doc, "apply_update", failing(error))
     with pytest.raises(UpdateRefused, match="pycrdt failed"):
         copy.apply(second)
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), SystemExit(), GeneratorExit()])
 def test_requests_to_end_are_passed_on(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
-    first, second = two_updates()
-    copy = Copy(SHARD, EPOCH)
-    copy.apply(first)
-    monkeypatch.setattr(copy._doc, "apply_update", failing(error))
+    copy, second = copy_and_repair()
+    monkeypatch.setattr(Doc, "apply_update", failing(error))
     with pytest.raises(type(error)):
         copy.apply(second)
 
 
 @pytest.mark.parametrize("what", ["transaction", "get_update"])
 @pytest.mark.parametrize("error", [PanicException("bounds"), ValueError("cannot encode")])
+@only_mirrored
 def test_where_pycrdt_fails_its_writer_begins_the_document_anew(
     monkeypatch: pytest.MonkeyPatch, error: BaseException, what: str
 ) -> None:
@@ -352,7 +391,7 @@ def test_where_pycrdt_fails_its_writer_begins_the_document_anew(
     if what == "get_update":
         # Only a peer that is far behind needs a computed difference.
         reader = Reader()
-    monkeypatch.setattr(written.document._doc, what, failing(error))
+    monkeypatch.setattr(written.document.mirror._yjs.doc, what, failing(error))
     assert reader.pull(written.document) == {"a": value(2)}
-    assert written.document.rotation == reader.copy.rotation == 2
+    assert written.document.rotation == reader.copy.rotation == written.first_rotation + 1
     assert reader.copy.position == 1

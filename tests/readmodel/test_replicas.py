@@ -80,7 +80,9 @@ class World:
     def deliver(self, index):
         target, update = self.in_flight.pop(index)
         before = dict(target.replica.entries)
-        new = target.catalog.take(update) or {}
+        new = {}
+        if target.catalog.follow([update], new):
+            new = target.catalog.take(update) or {}
         self.continued += bool(new) and update.base is not None
         assert {key: data for key, data in (before | new).items() if data != REMOVED} == target.replica.entries
 

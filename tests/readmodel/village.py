@@ -94,7 +94,22 @@ class Node:
             return
         for key, value_version in self.village.committed[shard].items():
             self.publish(shard, key, value_version)
+        self.begin(shard, epoch, head)
+
+    def begin(self, shard: int, epoch: int, head: int | None = None) -> None:
         if self.catalog.begin(shard, epoch, head):
+            self._choose_form(shard)
+
+    def set_legacy(self, addresses: set[str]) -> None:
+        """It learns which members run release 0.4.0."""
+        self.core.legacy = addresses
+        for shard in range(self.catalog.shards):
+            self._choose_form(shard)
+
+    def _choose_form(self, shard: int) -> None:
+        document = self.catalog.written_here(shard)
+        if document is not None:
+            document.keep_mirror(is_needed=bool(self.core.legacy))
             self.core.changed(shard)
             self.flush_later()
 
@@ -177,9 +192,7 @@ class Village(VirtualTime):
         if before is not None:
             before.owned.pop(shard, None)
         node.owned[shard] = epoch
-        if node.catalog.begin(shard, epoch):
-            node.core.changed(shard)
-            node.flush_later()
+        node.begin(shard, epoch)
         self.later(self.random.uniform(*self.adopt_s), lambda: node.adopt(shard, epoch, head))
 
     def commit(self, shard: int, key: str, *, deleted: bool = False) -> int:

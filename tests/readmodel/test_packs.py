@@ -1,0 +1,235 @@
+"""Packs: one encoding for all peers, a bounded backlog for slow ones, and flushes that follow the load."""
+
+import asyncio
+from itertools import count
+from unittest.mock import patch
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import actorkit
+from actorkit.readmodel import documents, flush_pace
+from actorkit.readmodel.catalog import Catalog
+from actorkit.readmodel.documents import NOTHING, Update
+from actorkit.readmodel.flush_pace import FlushPace
+from actorkit.readmodel.messages import DigestRequest, Updates, Want
+from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.value_versions import value_version_of, versioned
+from tests.readmodel.shop import Item, now, on, running, stocked
+from tests.readmodel.village import GENERATION, Village
+
+
+def started(nodes, shards, **settings):
+    """Return a village whose first node owns all shards."""
+    village = Village(1, nodes=nodes, shards=shards, settings=ReadModelSettings(**settings))
+    village.publish_s = (0.0, 0.0)
+    for shard in range(shards):
+        village.take_over(shard, village.nodes[0])
+    village.run(1.0)
+    village.sent.clear()
+    return village
+
+
+def test_all_peers_share_one_pack_for_all_shards_and_none_acknowledges_it():
+    village = started(nodes=4, shards=8)
+    owner = village.nodes[0]
+    for shard in range(8):
+        owner.publish(shard, f"a/b/{shard}", value_version_of(1, 1))
+    effects = owner.core.flush(village.now_s)
+    assert len(effects) == 3
+    assert len({id(each.message.data) for each in effects}) == 1
+    owner.do(effects)
+    village.run(0.01)
+    assert all(node.shown == owner.shown for node in village.nodes)
+    assert Want not in village.sent
+
+
+def test_a_burst_travels_in_packs_that_each_fit_a_turn():
+    village = started(nodes=2, shards=32, batch_bytes=2_000)
+    for number in range(1_000):
+        village.commit(number % 32, f"a/b/{number}")
+    with patch.object(village, "send", wraps=village.send) as send:
+        village.run(0.2)
+    packs = [call.args[2] for call in send.call_args_list if isinstance(call.args[2], Updates)]
+    assert len(packs) > 10
+    assert not any(each.more for each in packs)
+    assert not village.differences()
+
+
+def test_few_packs_are_sent_to_a_stalled_peer():
+    village = started(nodes=2, shards=1)
+    village.nodes[1].alive = False
+    for _ in range(200):
+        village.commit(0, "a/b/c")
+        village.run(0.02)
+    assert village.sent[Updates] <= 64
+
+
+def test_a_member_of_an_older_release_is_offered_only_what_it_can_read():
+    """Another node can learn of that member before the shard's owner does."""
+    village = started(nodes=2, shards=1)
+    owner, relay = village.nodes
+    relay.set_legacy({"old"})
+    relay.core.set_peers([owner.address, "old"], village.now_s)
+    want = Want(GENERATION, 0, {0: NOTHING})
+    assert relay.core.take("old", DigestRequest(GENERATION, 0.0), village.now_s)[0].message.states == ()
+    assert relay.core.take("old", want, village.now_s) == []
+    owner.set_legacy({"old"})
+    village.run(0.1)
+    (answer,) = relay.core.take("old", want, village.now_s)
+    (update,) = msgspec.msgpack.decode(answer.message.data, type=list[Update])
+    assert update.values is None
+    owner.set_legacy(set())
+    village.run(0.1)
+    assert relay.catalog.replica(0).document.mirror is None
+    assert relay.catalog.version(0).rotation == update.rotation, "the end of an upgrade copies nothing again"
+
+
+def test_joining_nodes_share_a_whole_copy_which_is_then_freed():
+    village = started(nodes=1, shards=1)
+    with patch.object(documents, "encode_map", wraps=documents.encode_map) as encode_map:
+        document = village.nodes[0].catalog.written_here(0)
+        for number in range(3):
+            village.commit(0, f"a/b/{number}")
+            village.run(0.1)
+            assert len(Catalog(1, owned_since=lambda shard: 0).take(document.missing(NOTHING))) == number + 1
+        village.join()
+        village.run(3.0)
+    assert encode_map.call_count == 1
+    assert document._whole is None
+    assert not village.differences()
+
+
+@pytest.mark.thorough
+@pytest.mark.verifies("P6")
+def test_beyond_their_capacity_views_have_a_true_and_bounded_age_and_then_recover():
+    # A peer can take about 500 values a second, and 2,000 are written.
+    village = started(nodes=3, shards=32, batch_bytes=1_500)
+    village.delay_s = (0.04, 0.05)
+    ages_s = []
+    numbers = count()
+    for step in range(2_000):
+        for _ in range(20):
+            number = next(numbers) % 1_600
+            village.commit(number % 32, f"a/b/{number}")
+        village.run(0.01)
+        if step == 200:
+            village.join()
+        if step % 25 == 0:
+            assert not any(village.lies(node, step % 32) for node in village.nodes)
+            ages_s.append(max(node.catalog.oldest_s(village.now_s) for node in village.nodes))
+    assert all(2 < age_s < 10 for age_s in ages_s[-20:])
+    village.run(6.0)
+    assert not village.differences()
+    assert all(node.catalog.oldest_s(village.now_s) < 1 for node in village.nodes)
+
+
+class Copies:
+    """Three replicas of a shard. The model is the writer's entries at each version."""
+
+    def __init__(self):
+        self.catalogs = [Catalog(1, owned_since=lambda shard: 0) for _ in range(3)]
+        self.numbers = count(1)
+        self.entries_at = {NOTHING: {}}
+        self.sent = []
+        self.owner = self.catalogs[0]
+        self.owner.begin(0, next(self.numbers), 1)
+
+    def put(self, key, _):
+        self.owner.put(0, str(key), versioned(value_version_of(next(self.numbers), 1), b"x"))
+
+    def remove(self, key, _):
+        self.owner.put(0, str(key), versioned(value_version_of(next(self.numbers), 1), b""))
+        self.owner.replica(0).expire(0, 0)
+        self.owner.replica(0).expire(1, 1)
+
+    def mirror(self, choice, _):
+        self.owner.written_here(0).keep_mirror(is_needed=choice == 0)
+
+    def flush(self, target, _):
+        self._send(self.owner.written_here(0).flush(), target)
+
+    def pull(self, target, source):
+        self._send(self.catalogs[source % 3].missing(0, self.catalogs[target % 3].version(0)), target)
+
+    def repeat(self, target, back):
+        if back < len(self.sent):
+            self._send(self.sent[-1 - back], target)
+
+    def hand_over(self, target, _):
+        self.pull(target, self.catalogs.index(self.owner))
+        assert self.catalogs[target % 3].version(0) == self.owner.version(0)
+        self.owner = self.catalogs[target % 3]
+        self.owner.begin(0, next(self.numbers), 1)
+
+    def _send(self, update, target):
+        self.entries_at[self.owner.version(0)] = dict(self.owner.replica(0).entries)
+        catalog = self.catalogs[target % 3]
+        if isinstance(update, Update):
+            self.sent.append(update)
+            if catalog.follow([update], {}):
+                catalog.take(update)
+        assert catalog.replica(0).entries == self.entries_at[catalog.version(0)]
+
+
+STEPS = ["put", "put", "remove", "mirror", "flush", "pull", "pull", "repeat", "hand_over"]
+
+
+@pytest.mark.thorough
+@given(st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 5), st.integers(0, 5)), min_size=40, max_size=100))
+def test_each_copy_is_a_past_state_of_its_writer_in_any_form_and_by_any_route(steps):
+    copies = Copies()
+    with patch.multiple(documents, _REPLACED_MIN=3, _REPLACED_PER_KEY=1):
+        for name, one, other in steps:
+            getattr(copies, name)(one, other)
+        for target in range(3):
+            copies.hand_over(target, 0)
+
+
+def test_removed_keys_leave_a_bounded_number_of_tombstones():
+    copies = Copies()
+    for key in range(300):
+        copies.remove(key, 0)
+        copies.pull(1, 0)
+    assert all(len(each.replica(0).document._clocks) < 40 for each in copies.catalogs[:2])
+
+
+@pytest.mark.parametrize(
+    ("flush_s", "rate", "peers", "interval_s"),
+    [(0.01, 400, 2, 0.01), (0.01, 800, 2, 0.02), (0.01, 10**6, 2, 0.05), (0.01, 10**6, 20, 0.1), (0.2, 10**6, 2, 0.2)],
+)
+def test_the_flush_interval_grows_with_the_load_up_to_its_bound(flush_s, rate, peers, interval_s):
+    pace = FlushPace(flush_s, 0.0)
+    pace.values = rate
+    pace.measure(1.0)
+    assert pace.interval_s(peers) == pytest.approx(interval_s)
+    pace.measure(2.0)
+    assert pace.interval_s(peers) == pace.calm_s(peers)
+
+
+async def test_a_busy_cluster_flushes_less_often_except_for_a_reader_with_a_token(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(flush_pace, "_CALM_PER_S", 2.0)
+    cluster = await stocked(simulated_cluster, 2)
+    node = next(each for each in running(cluster) if not each.system.region.shard_of("item/i0").direct)
+
+    async def longest_wait_s(writes, *, has_token):
+        view = node.system.view(Item.units)
+        waits_s = []
+        for _ in range(writes):
+            with actorkit.writes() as written:
+                version = await node.system.get(Item, "i0").stock(1)
+            began_s = now()
+            if has_token:
+                await view.caught_up(written.token)
+            else:
+                await view.wait_for("i0", version=version, deadline_s=1)
+            assert view.get("i0").version == version
+            waits_s.append(now() - began_s)
+        return max(waits_s)
+
+    assert 0.03 < await on(node, longest_wait_s(30, has_token=False)) < 0.055
+    assert await on(node, longest_wait_s(30, has_token=True)) < 0.012
+    await asyncio.sleep(1)
+    assert await on(node, longest_wait_s(1, has_token=False)) < 0.003
