@@ -17,10 +17,11 @@ Reading on one node:
 Replication between nodes:
 
 - ``documents``: the replicated values of one shard, as a CRDT document with a single writer.
+- ``yjs``: the pycrdt maps in which documents are copied. ``legacy`` serves members of release 0.4.0 and earlier.
 - ``replica``: this node's values of one shard, and how deleted keys leave them.
 - ``catalog``: the replicas of all shards, and how stale each may be.
 - ``anti_entropy`` and ``messages``: the protocol that exchanges documents, without I/O.
-- ``replicator``: runs that protocol with timers and remoting.
+- ``replicator``: runs that protocol with timers and remoting. ``flush_pace`` decides how often it pushes.
 
 Recovery:
 

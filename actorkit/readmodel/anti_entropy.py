@@ -88,7 +88,13 @@ class Pause(msgspec.Struct, frozen=True):
     for_s: float
 
 
-Effect: TypeAlias = Send | Changed | Discarded | Pause
+class Prepare(msgspec.Struct, frozen=True):
+    """An instruction to call ``AntiEntropy.prepare`` for the peer at ``address``, once the messages have left."""
+
+    address: str
+
+
+Effect: TypeAlias = Send | Changed | Discarded | Pause | Prepare
 
 
 class _PeerProgress:
@@ -371,7 +377,23 @@ class AntiEntropy:
                     break
                 peer.outgoing.append(pack)
             effects.append(Send(address, self._next_piece(peer, now_s)))
+        if peer.bulk and peer.bulk_sent_s is not None and not peer.outgoing and not self.legacy:
+            effects.append(Prepare(address))
         return effects
+
+    def prepare(self, address: str, now_s: float) -> None:
+        """Build the next whole copies for a peer while it applies the last ones, so that it need not wait for them."""
+        peer = self._peers.get(address)
+        if peer is None:
+            return
+        size = 0
+        for shard in peer.bulk:
+            update = self._catalog.missing(shard, NOTHING)
+            if update is not None:
+                self._cached.setdefault(shard, now_s)
+                size += len(update.data)
+            if size >= self._settings.batch_bytes:
+                return
 
     def _next_piece(self, peer: _PeerProgress, now_s: float) -> Updates:
         size_max = self._settings.batch_bytes

@@ -83,6 +83,20 @@ class _Shard:
             return min(fresh_s, self.followed_s)
         return fresh_s
 
+    def has_reached(self, state: DocumentVersion) -> bool:
+        # Each digest lists all busy shards, and plain tuples are much quicker to create than a ``Version``.
+        document = self.replica.document
+        if document is None:
+            return state.version == NOTHING
+        return (state.epoch, state.rotation, state.clock) <= (document.epoch, document.rotation, document.clock)
+
+    def check_claim(self, version: tuple[int, int, int]) -> None:
+        """Adopt the freshness of the claim, if the document's new ``version`` includes the claimed one."""
+        if self.claim is not None and self.claim.version <= version:
+            if self.is_complete:
+                self.fresh_s = max(self.fresh_s, self.claim.fresh_s)
+            self.claim = None
+
     def fix_freshness(self, fresh_s: float) -> None:
         self.fresh_s = fresh_s
         self.voucher = _NO_VOUCHER
@@ -271,9 +285,10 @@ class Catalog:
         others: list[Update] = []
         for update in updates:
             shard = self._shards[update.shard]
-            # A claim may be fulfilled by the update, and ``take`` checks that.
-            if shard.claim is not None or not shard.replica.follow(update, new):
+            if not shard.replica.follow(update, new):
                 others.append(update)
+            elif shard.claim is not None:
+                shard.check_claim((update.epoch, update.rotation, update.last))
         return others
 
     def take(self, update: Update) -> Mapping[str, bytes] | None:
@@ -323,10 +338,8 @@ class Catalog:
             self.followed.discard(document.shard)
             if lacking:
                 self.followed.add(document.shard)
-        if shard.claim is not None and shard.claim.version <= document.version:
-            if not document.is_partial:
-                shard.fresh_s = max(shard.fresh_s, shard.claim.fresh_s)
-            shard.claim = None
+        if shard.claim is not None:
+            shard.check_claim(document.version)
         self._end_doubt(shard)
         return new
 
@@ -350,7 +363,7 @@ class Catalog:
         """
         shard = self._shards[state.shard]
         fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else _NEVER
-        if state.version <= shard.version:
+        if shard.has_reached(state):
             if shard.is_complete:
                 shard.fresh_s = max(shard.fresh_s, fresh_s)
             return False
@@ -365,7 +378,7 @@ class Catalog:
     def vouch(self, state: DocumentVersion, voucher: Voucher) -> bool:
         """Let an owner's voucher keep a shard fresh. Return False if this node does not have the owner's version."""
         shard = self._shards[state.shard]
-        if not shard.is_complete or shard.version < state.version:
+        if not shard.is_complete or not shard.has_reached(state):
             return False
         shard.fresh_s = max(shard.fresh_s, shard.voucher.fresh_s)
         shard.voucher = voucher
@@ -416,10 +429,12 @@ class Catalog:
 
     def state(self, shard: int, now_s: float, *, is_current: bool) -> DocumentVersion:
         """Return the version and the lag of a shard. The lag is 0 only for a shard that ``current`` has listed."""
-        age_s = self.age_s(shard, now_s)
         if is_current:
-            age_ms = 0
-        elif age_s == float("inf") or not self.is_complete(shard):
+            self._shards[shard].fresh_s = now_s
+            document = self._written[shard]
+            return DocumentVersion(shard, document.epoch, document.rotation, document.clock, 0)
+        age_s = self.age_s(shard, now_s)
+        if age_s == float("inf") or not self.is_complete(shard):
             age_ms = -1
         else:
             # Round up, so that a document is never reported as fresher than it is.

@@ -119,10 +119,12 @@ class Copy:
         if before is not None and before.clock:
             self.rotation = before.rotation
             self.clock = before.clock
-            self._values = before._values
-            self._clocks = before._clocks
-            self._horizon = before._horizon
+            self._values, self._clocks, self._horizon = before.surrender()
             self.mirror = before.mirror
+
+    def surrender(self) -> tuple[dict[str, bytes], dict[str, int], int]:
+        """Give up the values and their history, to the copy or document that continues this one."""
+        return self._values, self._clocks, self._horizon
 
     @property
     def version(self) -> Version:
@@ -147,10 +149,13 @@ class Copy:
         if first and first >= self._horizon:
             data = encode_map(self.shard, self._changes_since(first))
             return Update(self.shard, self.epoch, self.rotation, first, self.clock, data, base, values={})
+        clock, data = self._whole_map()
+        return Update(self.shard, self.epoch, self.rotation, 0, self.clock, data, values=self._changes_since(clock))
+
+    def _whole_map(self) -> tuple[int, bytes]:
         if self._whole is None or self._whole[0] < self._horizon:
             self._whole = self.clock, encode_map(self.shard, self._values)
-        clock, data = self._whole
-        return Update(self.shard, self.epoch, self.rotation, 0, self.clock, data, values=self._changes_since(clock))
+        return self._whole
 
     def drop_cache(self) -> None:
         """Free the map that was built for a whole copy."""
@@ -220,6 +225,9 @@ class Copy:
 
     def _store(self, values: Mapping[str, bytes]) -> dict[str, bytes]:
         """Return the values that were not here already. An update may repeat some."""
+        if not self._values and REMOVED not in values.values():
+            self._values = dict(values)
+            return dict(values)
         changed = {key: data for key, data in values.items() if self._values.get(key, REMOVED) != data}
         self._values |= changed
         if REMOVED in values.values():

@@ -140,8 +140,15 @@ class Replica:
         values = self.document.follow(update)
         if values is None:
             return False
+        entries = self.entries
         for key, data in values.items():
-            if self._keep(key, data):
+            known = entries.get(key)
+            # The usual case, without a call: one value replaces another. The writer has compared their versions.
+            if known is not None and data > known and len(data) > VALUE_VERSION_BYTES and key not in self._deletions:
+                self.size_bytes += len(data) - len(known)
+                entries[key] = data
+                new[key] = data
+            elif self._keep(key, data):
                 new[key] = data
             elif self.entries[key] != data:
                 self._differing[key] = True

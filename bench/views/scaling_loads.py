@@ -46,7 +46,9 @@ def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAUL
 
     async def load(members: list[Any], chosen: list[str]) -> None:
         loop: Any = asyncio.get_running_loop()
-        tasks = [loop.start_in(each.process, send(each, chosen[n::nodes]), name="load") for n, each in enumerate(members)]
+        tasks = [
+            loop.start_in(each.process, send(each, chosen[n::nodes]), name="load") for n, each in enumerate(members)
+        ]
         while not all(task.done() for task in tasks):
             await asyncio.sleep(0.01)
         for task in tasks:

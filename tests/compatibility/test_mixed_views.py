@@ -1,6 +1,7 @@
 """Views in a cluster of release 0.4.0 and the working tree, whose applications compute different values."""
 
 import inspect
+from contextlib import AsyncExitStack
 from functools import partial
 
 import pytest
@@ -39,3 +40,34 @@ async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tm
                 await system.get(SharedTill, id).fill(1)
             await shows(partial(viewed, system), dict.fromkeys(kept, 4))
         await shows(viewed_on_old, dict.fromkeys(kept, -4))
+
+
+@pytest.mark.long_cases("0.3.0")
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+async def test_an_older_node_joins_nodes_that_send_packs_and_takes_over_from_them(tmp_path, release):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    ids = [f"t{number}" for number in range(8)]
+
+    async def fill_all(system):
+        for id in ids:
+            await system.get(SharedTill, id).fill(1)
+
+    async with AsyncExitStack() as old_nodes:
+        async with (
+            ActorSystem(url, name="one", shards=SHARDS, settings=SETTINGS) as one,
+            ActorSystem(url, name="two", shards=SHARDS, settings=SETTINGS) as two,
+        ):
+            await until(lambda: two.ready is None)
+            await fill_all(one)
+            await shows(partial(viewed, two), dict.fromkeys(ids, 1))
+            program = old(unpack_release(release, tmp_path / release), inspect.getsource(shared_tills), url)
+            node = await old_nodes.enter_async_context(program)
+            assert node.ready, node.said
+            viewed_on_old = partial(call_old, node, viewed)
+            await fill_all(two)
+            for view in (viewed_on_old, partial(viewed, one), partial(viewed, two)):
+                await shows(view, dict.fromkeys(ids, 2))
+            assert one.read_model.counters.updates_refused == 0
+            assert two.read_model.counters.updates_refused == 0
+        await call_old(node, shared_tills.transfer, "key", "t0", "t1", 1)
+        await shows(viewed_on_old, dict.fromkeys(ids, 2) | {"t0": 1, "t1": 3})

@@ -102,6 +102,19 @@ def test_joining_nodes_share_a_whole_copy_which_is_then_freed():
     assert not village.differences()
 
 
+def test_the_next_whole_copy_is_built_while_the_peer_applies_the_last_one():
+    village = started(nodes=1, shards=20, batch_bytes=500)
+    (owner,) = village.nodes
+    owner.core.set_peers(["peer"], village.now_s)
+    with patch.object(village, "send") as send:
+        owner.do(owner.core.take("peer", Want(GENERATION, 0, dict.fromkeys(range(20), NOTHING)), village.now_s))
+        while send.call_args.args[2].more:
+            owner.do(owner.core.take("peer", Want(GENERATION, send.call_args.args[2].number, {}), village.now_s))
+    with patch.object(documents, "encode_map", side_effect=AssertionError):
+        effects = owner.core.take("peer", Want(GENERATION, send.call_args.args[2].number, {}), village.now_s)
+    assert isinstance(effects[0].message, Updates)
+
+
 @pytest.mark.thorough
 @pytest.mark.verifies("P6")
 def test_beyond_their_capacity_views_have_a_true_and_bounded_age_and_then_recover():
