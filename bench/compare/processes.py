@@ -6,6 +6,7 @@ import json
 import os
 import re
 import select
+import socket
 import subprocess
 import tempfile
 import time
@@ -17,7 +18,6 @@ from typing import Any
 import psutil
 
 from bench.compare.environments import ROOT, conda_forge
-from bench.processes import free_port
 from tests.support.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
@@ -42,6 +42,16 @@ TEMPORAL_CONFIG = (
 
 class PeerFailed(Exception):
     """A program crashed, hung or gave a wrong answer."""
+
+
+def reserved_port() -> int:
+    """A port for a program that binds it later, with ``SO_REUSEADDR`` as servers do.
+
+    A closed connection leaves the port in TIME_WAIT. For a minute, Linux then gives it to nobody who asks for any port.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        server.accept()[0].close()
+        return server.getsockname()[1]
 
 
 def kill_with_descendants(process: subprocess.Popen[bytes]) -> None:
@@ -92,7 +102,7 @@ class Postgres:
 
     def __init__(self, directory: Path, **options: str) -> None:
         directory.mkdir()
-        self.port = free_port()
+        self.port = reserved_port()
         os.environ["PGPORT"] = str(self.port)  # For the server, pg_isready and psql.
         self._server = PostgresServer(directory)
         self._server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
@@ -142,7 +152,7 @@ class Postgres:
 @contextmanager
 def temporal_server(directory: Path) -> Iterator[tuple[str, dict[str, Any]]]:
     """Temporal's development server on a database file: its address, and its version and settings."""
-    temporal, port = conda_forge(TEMPORAL) / "temporal", free_port()
+    temporal, port = conda_forge(TEMPORAL) / "temporal", reserved_port()
     address = f"127.0.0.1:{port}"
     command = [temporal, "server", "start-dev", "--headless", "--ip=127.0.0.1", f"--port={port}", "--log-level=error"]
     command += [f"--db-filename={directory / 'temporal.db'}"]
@@ -170,7 +180,7 @@ class RunningProgram:
     """A peer's program and its control channel, which ``programs/harness.py`` describes."""
 
     def __init__(self, command: Sequence[str | Path], database: str, directory: Path) -> None:
-        self.port = free_port()
+        self.port = reserved_port()
         self._command = [*command, str(self.port), database]
         self._directory = directory
         self._log = directory / f"{self.port}.log"

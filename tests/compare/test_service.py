@@ -18,7 +18,7 @@ import pytest
 
 from bench.compare.__main__ import RESULTS
 from bench.compare.page import METHOD_PAGE, README, write_page
-from bench.compare.processes import PeerFailed, RunningProgram
+from bench.compare.processes import PeerFailed, RunningProgram, reserved_port
 from bench.compare.service.client import Answer, Client, Owners, granted_in
 from bench.compare.service.deployments import Nodes
 from bench.compare.service.distance import way_to
@@ -93,11 +93,13 @@ def test_a_killed_node_has_stored_what_it_acknowledged_and_an_unknown_reservatio
         nodes.create_pools()
         nodes.check_deduplication()
         played = nodes.play(itertools.islice(requests_of("reads", POOLS_PER_REGION), 50), callers=4)
+        batches = nodes.play(itertools.islice(requests_of("many", POOLS_PER_REGION, batch=16), 2), callers=2)
     assert played.requests == 50
+    assert batches.requests == 32
     with nodes.running(database, 1):
         nodes.wait_until_ready()
         nodes.check_deduplication()
-        assert nodes.check_stored() == 1 + 5
+        assert nodes.check_stored() == 1 + 5 + 32
         Client(nodes.ports, 1, Owners()).play([reservation(3)])
         with pytest.raises(PeerFailed, match="such as p3"):
             nodes.check_stored()
@@ -159,6 +161,12 @@ def test_a_batch_counts_only_when_every_item_is_granted():
     for wrong in (answer(200, 409), answer(200), Answer(404, b"", b"")):
         with pytest.raises(PeerFailed):
             granted_in(wrong, 2)
+
+
+def test_a_reserved_port_is_not_given_out_again_and_a_server_can_bind_it():
+    ports = {reserved_port() for _ in range(300)}
+    assert len(ports) == 300
+    socket.create_server(("127.0.0.1", ports.pop())).close()
 
 
 def test_reads_do_not_repeat_a_question_that_the_service_could_have_cached():

@@ -20,10 +20,10 @@ from bench.compare.processes import (
     family_cpu_s,
     kill_with_descendants,
     program_environment,
+    reserved_port,
 )
 from bench.compare.service.client import Client, Owners, Played
 from bench.compare.service.loads import Ledger, Request, creation, description, reservation
-from bench.processes import free_port
 
 SETUP_CALLERS = 64
 SETTLED_S = 1.5
@@ -156,7 +156,7 @@ class Nodes(Deployment):
     @contextmanager
     def running(self, database: str, processes: int) -> Iterator[None]:
         self._owners = Owners()
-        self.ports = [free_port() for _ in range(processes)]
+        self.ports = [reserved_port() for _ in range(processes)]
         with ExitStack() as stack:
             self._nodes = [self._start(stack, number, database) for number in range(processes)]
             self.pids = [node.pid for node in self._nodes]

@@ -32,7 +32,7 @@ class Plan:
     """Batches have fewer callers, so that as many reservations are in flight."""
     warm_up_each: int = 10
     """The reservations of each pool between a start and the first round: enough for it to load its key filter."""
-    trial_s: float = 0.3
+    trial_s: float = 0.25
     """0 skips the peers' trials. The finalists run again, three times as long."""
     lead_in_s: float = 0.5
     rounds: int = 5
@@ -41,9 +41,11 @@ class Plan:
     round_s: float = 1.5
     distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
+    distant_loads: tuple[str, ...] = tuple(LOADS)
     sides: tuple[str, ...] = tuple(SIDES)
 
 
+PUBLISHED = Plan(distant_loads=("many", "hot"))
 QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, distant_rounds=1, round_s=0.3)
 
 
@@ -91,8 +93,10 @@ class Measurement:
     def _at_distance(self, name: str) -> dict[str, Any]:
         plan = self._plan
         rounds = plan.rounds
+        names = list(plan.loads)
         if DELAYS_MS[name]:
             rounds = plan.distant_rounds
+            names = [load for load in names if load in plan.distant_loads]
         with way_to(self._postgres.port, DELAYS_MS[name], self._directory) as way:
             round_trip_ms = way.round_trip_ms(self._deployments[0].database)
             with self._running(way):
@@ -101,7 +105,7 @@ class Measurement:
                 self._on_each(self._warm_up)
                 self._on_each(lambda each: each.check_deduplication())
                 self._postgres.settle()
-                loads = {load: self._under_load(load, way, rounds) for load in plan.loads}
+                loads = {load: self._under_load(load, way, rounds) for load in names}
                 if name != plan.distances[-1]:  # The last processes are killed, for the check of durability.
                     self._on_each(lambda each: each.stop())
         return {"round_trip_ms": round_trip_ms, "loads": loads}
@@ -124,7 +128,9 @@ class Measurement:
         for side, own in results.items():
             middle = {name: median(each[name] for each in own["rounds"]) for name in own["rounds"][0]}
             costs = " + ".join(f"{name} {middle[f'{name}_cpu_us']:.0f}" for name in COSTS)
-            note = own["settings"] or f"{middle['at_owner']:.0%} with a hint from the owner"
+            note = own["settings"] or "default settings"
+            if middle["at_owner"]:
+                note = f"{middle['at_owner']:.0%} at the owner"
             print(f"    {load}, {side}: {middle['per_second']:,.0f}/s, CPU µs: {costs}; {note}", flush=True)
         return {"sides": results}
 
@@ -171,7 +177,7 @@ class Measurement:
         used_s = {name: now - before[name] for name, now in self._cpu_s(deployment, way).items()}
         # Idle nodes still renew their leases. That work of the server is not this side's.
         others_s = sum(now - others_before[pid] for pid, now in cpu_s_by_pid(others_before).items())
-        used_s["server"] -= others_s
+        used_s["server"] = max(0.0, used_s["server"] - others_s)
         used_s["idle"] += others_s
         used_s["client"] = played.cpu_s
         return {
@@ -190,4 +196,4 @@ def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
 
 def measure_service(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
-    return measure_plan(QUICK if quick else Plan(), interpreter("actorkit"), directory)
+    return measure_plan(QUICK if quick else PUBLISHED, interpreter("actorkit"), directory)
