@@ -1,4 +1,4 @@
-"""A service that sells units of limited pools. Start reading at ``README.md``, then ``entity`` and ``domain``."""
+"""A service that sells units of limited pools. Start reading at ``simple``, then ``entity`` and ``domain``."""
 
 import sys
 

@@ -1,6 +1,6 @@
-"""``python -m examples.capacity_service``: ends at a signal from its first moment on; the rest is in ``command_line``.
+"""The entry point of ``python -m examples.capacity_service``. The commands are in ``process.command_line``.
 
-Importing that takes a second, and process 1 of a container is not ended by a signal that nobody handles.
+Signal handlers come first, because the imports take a second, and process 1 of a container ignores unhandled signals.
 """
 
 import gc
@@ -11,7 +11,7 @@ from types import FrameType
 
 
 def _end(number: int, frame: FrameType | None) -> None:
-    """Nothing has begun yet, so there is nothing to leave."""
+    """Exit at once. No node has started, so there is nothing to shut down."""
     os._exit(128 + number if sys.argv[1:2] == ["replay"] else 0)
 
 
@@ -19,7 +19,7 @@ if __name__ == "__main__":
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
 
-    # Modules are no garbage, and looking through them again and again takes a tenth of the start.
+    # Imports create little garbage, and collections during them would take a tenth of the start-up time.
     gc.disable()
     from examples.capacity_service.process.command_line import main
 

@@ -1,4 +1,4 @@
-"""Draws the pictures of ``docs/tutorials/analytics.md`` by the queries that stand there: ``make plots``.
+"""Draws the pictures of ``docs/tutorials/analytics.md`` from the queries on that page. ``make plots`` runs it.
 
 It starts a node on an empty journal, replays all bookings, and writes its history; that takes some minutes.
 """
@@ -28,7 +28,7 @@ _HTTP = "127.0.0.1:8099"
 
 
 def answers(states: Path) -> dict[str, tuple[str, list[str], list[tuple[Any, ...]]]]:
-    """By picture: its title, the names of the columns, and the rows that the page's query gives."""
+    """Run the page's queries, and return each picture's title, column names and rows."""
     db = duckdb.connect()
     block = r"^```sql\n(.*?)^```\n(?:\n!\[(.*?)\]\((.*?)\)$)?"
     views, *questions = re.findall(block, _PAGE.read_text(), re.MULTILINE | re.DOTALL)
@@ -41,7 +41,7 @@ def answers(states: Path) -> dict[str, tuple[str, list[str], list[tuple[Any, ...
 
 
 def draw(title: str, columns: Sequence[str], rows: Sequence[tuple[Any, ...]], file: Path) -> None:
-    """A line for each value of the first column, over the second one."""
+    """Draw a line for each value of the first column, with the second column as the x axis."""
     # The same data give the same file.
     mpl.rcParams["svg.hashsalt"] = "actorkit"
     figure: Any = Figure(figsize=(8, 3.6), layout="constrained")
@@ -66,7 +66,7 @@ def _wait(process: subprocess.Popen[bytes]) -> None:
 
 
 def main() -> None:
-    """From an empty journal to the pictures."""
+    """Replay the bookings into an empty journal, export the history, and draw the pictures."""
     with tempfile.TemporaryDirectory() as directory:
         journal = f"sqlite:///{directory}/capacity.db"
         service = [sys.executable, "-m", "examples.capacity_service"]

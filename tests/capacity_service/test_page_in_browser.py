@@ -43,6 +43,7 @@ HANG = """start => { window.tamper = (url, send, { signal }) => {
 BLOCK_STORAGE = """
 Object.defineProperty(window, "sessionStorage", { get() { throw new DOMException("Denied", "SecurityError"); } });
 """
+CLOCK_A_DAY_AHEAD = "{ const now = Date.now; Date.now = () => now() + 86_400_000; }"
 COUNT_COMMANDS = """() => {
     window.keys = new Set();
     window.tamper = (url, send, init) => { if (init.method === "POST") keys.add(init.headers["Idempotency-Key"]); };
@@ -127,7 +128,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await press(page, "Reserve gpu")
         await expect(gpu).to_contain_text("3 of 8")
         await expect(message).to_contain_text("Reserved 5 units of gpu")
-        await expect(gpu.get_by_role("button")).to_be_focused()
+        await expect(gpu.get_by_role("button", name="Reserve")).to_be_focused()
         await press(page, "Reserve gpu")
         await expect(message).to_contain_text("Cannot reserve 5 units of gpu")
         for scheme, size in (("dark", PHONE), ("light", LAPTOP)):
@@ -205,6 +206,64 @@ async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_th
         async with serving(settings(tmp_path, http=node.http, journal=f"sqlite:///{tmp_path}/empty.db")):
             await expect(page.get_by_text("There are no pools yet")).to_be_visible()
             await expect(held).to_have_count(0)
+        assert faults == []
+
+
+async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_out(tmp_path):
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        await service.pool("gpu", 12)
+        page, faults = await open_page(browser, service.base)
+        await page.add_init_script(CLOCK_A_DAY_AHEAD)
+        message = page.locator("#message")
+
+        async def hold(units, seconds):
+            await page.get_by_label("Units to reserve").fill(str(units))
+            await page.get_by_label("Seconds to hold").fill(str(seconds))
+            await press(page, "Hold gpu")
+            row = page.locator("#held li", has_text=f"{units} units")
+            await expect(row).to_be_visible()
+            return row
+
+        paid = await hold(2, 600)
+        waiting = await hold(3, 600)
+        await press(page, "Confirm 2 units of gpu")
+        await expect(paid.locator(".badge")).to_have_text("confirmed")
+        await expect(paid.get_by_role("timer")).to_be_hidden()
+        await expect(page.locator("#held-title")).to_be_focused()
+
+        abandoned = await hold(4, 1)
+        await expect(abandoned.locator(".badge")).to_have_text("expired")
+        await expect(message).to_contain_text("4 units of gpu has expired")
+        await expect(abandoned.get_by_role("button")).to_have_text(["Dismiss"])
+        await expect(page.locator("#pools")).to_contain_text("7 of 12")
+
+        # Neither a rejected hold nor a reload restarts a countdown.
+        await page.get_by_label("Units to reserve").fill("8")
+        await press(page, "Hold gpu")
+        await expect(message).to_contain_text("Cannot hold 8 units")
+        await page.reload()
+        await expect(waiting).to_be_visible()
+        assert 300 < int((await waiting.get_by_role("timer").inner_text()).split()[0]) < 600
+        for scheme, size in (("dark", PHONE), ("light", LAPTOP)):
+            await page.emulate_media(color_scheme=scheme)
+            await page.set_viewport_size(size)
+            await page.screenshot(path=tmp_path / f"holds-{scheme}.png", full_page=True)
+            assert await page.evaluate(LAYOUT_FAULTS) == []
+        await press(page, "Dismiss 4 units of gpu")
+        await expect(abandoned).to_have_count(0)
+
+        # Another client confirms.
+        reservation_id = await page.evaluate("JSON.parse(sessionStorage.held)[1].reservation_id")
+        await service.post("confirm", {"reservation_id": reservation_id})
+        await expect(waiting.locator(".badge")).to_have_text("confirmed")
+
+        # The page has not learned of an expiry, and the visitor confirms too late.
+        await page.evaluate(LOSE_REPLIES, f"{service.base}/rpc/reservations")
+        late = await hold(5, 1)
+        await expect(late.get_by_role("timer")).to_have_text("0 s left")
+        await press(page, "Confirm 5 units of gpu")
+        await expect(message).to_contain_text("Cannot confirm")
+        await expect(page.locator("#pools")).to_contain_text("7 of 12")
         assert faults == []
 
 

@@ -21,7 +21,7 @@ MONTHS = {name: number for number, name in enumerate(calendar.month_name) if nam
 
 
 def compacted(rows: Iterable[Mapping[str, str]]) -> Iterator[tuple[str, ...]]:
-    """The rows of the original file in the short form."""
+    """Yield the rows of the original file in the short form."""
     for row in rows:
         arrival = date(
             int(row["arrival_date_year"]), MONTHS[row["arrival_date_month"]], int(row["arrival_date_day_of_month"])

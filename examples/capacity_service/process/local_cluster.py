@@ -1,4 +1,4 @@
-"""Several nodes as processes on this machine, on one journal."""
+"""Runs several nodes as processes on this machine, with one journal."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PORT_MAX = 65_535
 
 
 def _from_anywhere(journal: str) -> str:
-    """The same journal for whoever starts a node from another directory."""
+    """Return the journal's URL with an absolute path, so that it works from any directory."""
     file = journal.removeprefix("sqlite:///")
     if file == journal or not file or file.startswith("/"):
         return journal
@@ -32,7 +32,7 @@ def _from_anywhere(journal: str) -> str:
 
 
 def _operations_address() -> Address:
-    """A free address for the nodes' operations port. The first node takes it, and the others choose their own."""
+    """Return a free address for the operations port. The first node takes it, and the others choose their own."""
     wanted = Address.parse(os.environ.get("ACTORKIT_OPERATIONS") or _OPERATIONS)
     family = socket.AF_INET6 if ":" in wanted.host else socket.AF_INET
     for port in (wanted.port, 0):
@@ -61,10 +61,10 @@ async def run_local_cluster(
     program: Program = IN_A_CLONE,
     log_level: str = "warning",
 ) -> int:
-    """Returns once all nodes have ended: the first status that is not 0, if there is one.
+    """Run the nodes until all have exited. Return the first exit status that is not 0, or else 0.
 
-    SIGTERM and SIGINT are passed on; a second one ends the nodes at once. A node that ends by itself is told of, and
-    the others go on. Raises ``ValueError``.
+    SIGTERM and SIGINT are forwarded, and a second signal ends the nodes at once. If a node exits by itself, that is
+    reported, and the others keep running. Raises ``ValueError``.
     """
     if base_http + nodes - 1 > _PORT_MAX:
         raise ValueError(
@@ -84,7 +84,7 @@ async def run_local_cluster(
 
     async def ended(name: str, process: Process, command: list[str]) -> int:
         status = await process.wait()
-        if status < 0:  # by a signal: as shells have it, since -9 would become 247
+        if status < 0:  # Report a signal as shells do, because -9 would become 247.
             status = 128 - status
         if signals == 1 and status in (128 + signal.SIGINT, 128 + signal.SIGTERM):
             return 0  # Python was still starting, so the node had nothing to hand over
@@ -95,14 +95,14 @@ async def run_local_cluster(
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signum, pass_on, signum)
-    # The terminal is closed: the nodes, in sessions of their own, would not hear of it.
+    # The nodes have their own process sessions, so they get no SIGHUP when the terminal closes.
     loop.add_signal_handler(signal.SIGHUP, pass_on, signal.SIGTERM)
     addresses = [Address(_HOST, base_http + number) for number in range(nodes)]
     operations = _operations_address()
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
         commands[name] = ["node", "--name", name, "--http", str(http), "--log-level", log_level]
-        # By the environment, since every user of the machine can read a password in a command line.
+        # Use the environment, because every user of the machine can read a password in a command line.
         environment = {
             **os.environ,
             "ACTORKIT_JOURNAL": _from_anywhere(journal),

@@ -1,4 +1,4 @@
-"""How the user started the service: as ``actorkit demo``, or as a module in a clone."""
+"""Records how the user started the service: as ``actorkit demo``, or as a module in a clone."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Program(NamedTuple):
     error_prefix: str
 
     def hint(self, *arguments: str) -> str:
-        """A command line to copy, with ``***`` in place of the passwords in URLs."""
+        """Return a command line to copy, with ``***`` in place of the passwords in URLs."""
         shown = (_PASSWORD.sub(r"\1\2***", argument) for argument in arguments)
         return shlex.join([*self.command, *shown])
 

@@ -1,8 +1,8 @@
-"""Real bookings as a stream of commands, and what a single thread makes of that stream.
+"""Turns real bookings into a stream of commands, and computes the correct outcome of each.
 
 A booking takes one unit of each of its pools at the moment it was made, and gives it back when it was cancelled. The
 data knows days only, so each moment is spread within its day by a hash: the same seed always gives the same stream.
-Everything here is pure; ``replay`` sends the stream to a service and compares.
+This module does no I/O. ``driver`` sends the stream to a service, and compares the answers.
 """
 
 from __future__ import annotations
@@ -29,27 +29,34 @@ __all__ = [
     "peak_demand",
     "recompute",
     "requests_of",
+    "with_holds",
 ]
 
 DAY_US = 24 * 60 * 60 * 1_000_000
 EPOCH = date(1970, 1, 1)
+CHECKOUT_US = 10 * 60 * 1_000_000
+"""The time from a hold to its confirmation, on the clock of the data."""
+PAID_HOLD_S = 86_400
+"""The length of a hold that will be confirmed. It outlasts any outage during a replay."""
+ABANDONED_HOLD_S = 1
+_UNITS_TAKEN = {"reserve": 1, "confirm": 0, "expire": -1, "release": -1}
 
 
 class Booking(NamedTuple):
     """One row of the data set. Rows that are equal in every column are still different bookings."""
 
     number: int
-    """Its row, from 1: what identifies it."""
+    """The row number, from 1, which identifies the booking."""
     hotel: str
     arrival: date
     lead_days: int
     nights: int
     released: date | None
-    """The day on which it was cancelled, or the guest did not show up; ``None``: the guest came."""
+    """The day of the cancellation or the no-show, or ``None`` if the guest came."""
 
 
 class PoolsBy(Enum):
-    """What a pool stands for."""
+    """The ways to divide bookings into pools."""
 
     ARRIVAL = "arrival"
     """The arrivals at one hotel on one day: a booking is one unit of one pool."""
@@ -62,8 +69,10 @@ class Command(NamedTuple):
 
     at_us: int
     booking: int
-    op: Literal["reserve", "release"]
+    op: Literal["reserve", "confirm", "expire", "release"]
+    """``expire`` waits until the service has expired the hold, and then tries to confirm it."""
     pool: str
+    hold_s: int | None = None
 
     @property
     def key(self) -> str:
@@ -72,14 +81,14 @@ class Command(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """How a command ends. ``accepted`` is ``None`` for the release of what was never reserved: it is not sent."""
+    """The result of a command. ``accepted`` is ``None`` if it is not sent, because its booking was rejected."""
 
     accepted: bool | None
     remaining: int
 
 
 class PoolFigures(NamedTuple):
-    """What ``GET /rpc/pools/{pool_id}`` must say in the end."""
+    """The figures that ``GET /rpc/pools/{pool_id}`` must return after the replay."""
 
     capacity: int
     reserved: int
@@ -94,7 +103,7 @@ class Recomputation(NamedTuple):
 
 
 class CapacityRule(NamedTuple):
-    """How much each pool may sell: a fraction of its own peak demand, or the same number of units for all."""
+    """The capacity of each pool: a fraction of its own peak demand, or the same number of units for all."""
 
     fraction: float | None
     units: int
@@ -110,12 +119,12 @@ class CapacityRule(NamedTuple):
         return cls(fraction, 0)
 
     def capacity(self, peak: int) -> int:
-        """At least 1 where it is a fraction, so that every pool has something to sell."""
+        """Return a pool's capacity. A fraction gives at least 1, so that every pool has a unit to sell."""
         return self.units if self.fraction is None else max(1, ceil(peak * self.fraction))
 
 
 def parse_bookings(lines: Iterable[str]) -> list[Booking]:
-    """The rows of ``hotel_bookings.csv``, header included."""
+    """Parse the lines of ``hotel_bookings.csv``, header included."""
     rows = csv.reader(lines)
     next(rows)
     bookings: list[Booking] = []
@@ -129,7 +138,7 @@ def parse_bookings(lines: Iterable[str]) -> list[Booking]:
 def command_stream(
     bookings: Iterable[Booking], *, by: PoolsBy = PoolsBy.ARRIVAL, limit: int | None = None, seed: int = 0
 ) -> list[Command]:
-    """The bookings' commands in the order of time; with a limit, those of the bookings that were made first."""
+    """Return the bookings' commands, ordered by time. ``limit`` keeps only the earliest bookings."""
     made = sorted((_made_at_us(booking, seed), booking) for booking in bookings)
     commands: list[Command] = []
     for reserved_at_us, booking in made[:limit]:
@@ -142,12 +151,41 @@ def command_stream(
     return commands
 
 
+def with_holds(stream: Sequence[Command], *, abandoned: float, seed: int = 0) -> list[Command]:
+    """Turn each reservation into a hold. The share ``abandoned`` of the bookings expires, and the rest is confirmed.
+
+    An expiry follows its hold directly. The service expires holds by its own clock, so a command between the two
+    would have two correct answers.
+    """
+    released_at_us = {command.booking: command.at_us for command in stream if command.op == "release"}
+    commands: list[Command] = []
+    for request in requests_of(stream, atomic=True):
+        stay = stream[request.start : request.stop]
+        first = stay[0]
+        is_abandoned = _spread("abandon", first.booking, seed) < abandoned
+        if first.op == "release":
+            if not is_abandoned:
+                commands += stay
+        elif is_abandoned:
+            commands += [night._replace(hold_s=ABANDONED_HOLD_S) for night in stay]
+            commands += [night._replace(op="expire") for night in stay]
+        else:
+            paid_at_us = first.at_us + CHECKOUT_US
+            if first.booking in released_at_us:
+                paid_at_us = min(paid_at_us, released_at_us[first.booking])
+            commands += [night._replace(hold_s=PAID_HOLD_S) for night in stay]
+            commands += [night._replace(op="confirm", at_us=paid_at_us) for night in stay]
+    # The sort is stable, so the steps of a booking keep their order when their times are equal.
+    commands.sort(key=lambda command: (command.at_us, command.booking))
+    return commands
+
+
 def peak_demand(stream: Iterable[Command]) -> dict[str, int]:
-    """The most units of each pool that would ever be held at the same time if nothing were refused."""
+    """Return the most units that each pool would hold at once, if it rejected nothing."""
     held: dict[str, int] = {}
     peak: dict[str, int] = {}
     for command in stream:
-        held[command.pool] = held.get(command.pool, 0) + (1 if command.op == "reserve" else -1)
+        held[command.pool] = held.get(command.pool, 0) + _UNITS_TAKEN[command.op]
         peak[command.pool] = max(peak.get(command.pool, 0), held[command.pool])
     return peak
 
@@ -162,7 +200,7 @@ def requests_of(stream: Sequence[Command], *, atomic: bool) -> Iterator[range]:
 
 
 def recompute(stream: Sequence[Command], capacities: Mapping[str, int], *, atomic: bool = False) -> Recomputation:
-    """What one thread makes of the stream: the truth that a service is compared with.
+    """Run the stream in one thread, and return the results that the service must match.
 
     If ``atomic``, one full night rejects all nights of a stay.
     """
@@ -174,15 +212,14 @@ def recompute(stream: Sequence[Command], capacities: Mapping[str, int], *, atomi
         for command in commands:
             held = holders[command.pool]
             accepted: bool | None = True
-            if command.op == "release":
-                if command.booking in held:
-                    held.remove(command.booking)
-                else:
-                    accepted = None
-            elif fits:
-                held.add(command.booking)
-            else:
-                accepted = False
+            if command.op == "reserve":
+                accepted = fits
+                if fits:
+                    held.add(command.booking)
+            elif command.booking not in held:
+                accepted = None
+            elif command.op != "confirm":
+                held.remove(command.booking)
             outcomes.append(Outcome(accepted, capacities[command.pool] - len(held)))
     pools = {
         pool: PoolFigures(capacity, len(holders[pool]), capacity - len(holders[pool]))
@@ -202,7 +239,7 @@ def _made_at_us(booking: Booking, seed: int) -> int:
 
 
 def _released_at_us(day: date, reserved_at_us: int, number: int, seed: int) -> int:
-    """Within the day, and after the booking was made."""
+    """Return a time within the day, and after the booking was made."""
     earliest_us = max(_start_us(day), reserved_at_us + 1)
     latest_us = _start_us(day) + DAY_US
     return earliest_us + int(_spread("release", number, seed) * max(0, latest_us - earliest_us))
@@ -213,6 +250,6 @@ def _start_us(day: date) -> int:
 
 
 def _spread(what: str, number: int, seed: int) -> float:
-    """A number in [0, 1) that is the same in every run."""
+    """Return a number in [0, 1) that is the same in every run."""
     digest = blake2b(f"{seed}/{what}/{number}".encode(), digest_size=7).digest()
     return int.from_bytes(digest, "big") / (1 << 56)

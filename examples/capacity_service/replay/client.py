@@ -1,8 +1,8 @@
-"""The HTTP client of a replay: one command, sent until it has an answer.
+"""The replay's HTTP client, which repeats each request until it gets a final answer.
 
-A broken connection, an overload and an unknown outcome are all met in the same way: the same request goes out again,
-with the same ``Idempotency-Key``, to the next node, until somebody answers or the patience ends. This is what any
-client of the service should do. The first attempt goes to the pool's owner, if an earlier answer has named it.
+After a broken connection, an overload or an unknown outcome, the client sends the same request, with the same
+``Idempotency-Key``, to the next node. It gives up after ``patience_s``. Every client of the service should retry
+like this. The first attempt goes to the pool's owner, if an earlier answer has named it.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from examples.capacity_service.http.hints import OWNER_HEADER, SERVED_BY_HEADER,
 
 __all__ = [
     "AvailabilityAnswer",
+    "ConfirmAllAnswer",
     "GaveUp",
     "PoolAnswer",
     "Problem",
     "ReleaseAllAnswer",
     "ReleaseAnswer",
+    "ReservationAnswer",
     "ReserveAllAnswer",
     "ReserveAnswer",
     "Response",
@@ -36,11 +38,11 @@ __all__ = [
 BACKOFF_MIN_S = 0.05
 BACKOFF_MAX_S = 2.0
 ATTEMPT_TIMEOUT_S = 15.0
-"""More than the service's own deadline, so that it is the service who says how a request ended."""
+"""This exceeds the service's deadline, so that the service reports how a request ended."""
 
 
 class ReserveAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of the answer to ``POST /rpc/reserve``."""
+    """The fields that the replay reads from the answer to ``POST /rpc/reserve``."""
 
     reservation_id: str
     remaining: int
@@ -48,7 +50,7 @@ class ReserveAnswer(msgspec.Struct, frozen=True):
 
 
 class ReleaseAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of the answer to ``POST /rpc/release``."""
+    """The fields that the replay reads from the answer to ``POST /rpc/release``."""
 
     released: int
     remaining: int
@@ -56,19 +58,34 @@ class ReleaseAnswer(msgspec.Struct, frozen=True):
 
 
 class ReserveAllAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of the answer to ``POST /rpc/reserve-all``."""
+    """The fields that the replay reads from the answer to ``POST /rpc/reserve-all``."""
 
     reservations: list[ReserveAnswer]
 
 
 class ReleaseAllAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of the answer to ``POST /rpc/release-all``."""
+    """The fields that the replay reads from the answer to ``POST /rpc/release-all``."""
 
     releases: list[ReleaseAnswer]
 
 
+class ReservationAnswer(msgspec.Struct, frozen=True):
+    """The fields that the replay reads from a look-up or a confirmation."""
+
+    reservation_id: str
+    held: int
+    status: str
+    expires_at: str | None = None
+
+
+class ConfirmAllAnswer(msgspec.Struct, frozen=True):
+    """The fields that the replay reads from the answer to ``POST /rpc/confirm-all``."""
+
+    reservations: list[ReservationAnswer]
+
+
 class PoolAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of a pool."""
+    """The fields that the replay reads from a pool."""
 
     capacity: int
     reserved: int
@@ -76,7 +93,7 @@ class PoolAnswer(msgspec.Struct, frozen=True):
 
 
 class AvailablePool(msgspec.Struct, frozen=True):
-    """What a replay reads of a pool in an availability answer."""
+    """The fields that the replay reads from a pool in an availability answer."""
 
     pool_id: str
     capacity: int
@@ -84,13 +101,13 @@ class AvailablePool(msgspec.Struct, frozen=True):
 
 
 class AvailabilityAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of the answer to ``POST /rpc/availability``."""
+    """The fields that the replay reads from the answer to ``POST /rpc/availability``."""
 
     pools: list[AvailablePool]
 
 
 class ShownPool(msgspec.Struct, frozen=True):
-    """The same, with the version that is shown."""
+    """A pool in an availability answer, with its version."""
 
     pool_id: str
     remaining: int
@@ -98,20 +115,20 @@ class ShownPool(msgspec.Struct, frozen=True):
 
 
 class AsOf(msgspec.Struct, frozen=True):
-    """How old an availability answer may be."""
+    """The upper bound on the age of an availability answer."""
 
     oldest_source_ms: int
 
 
 class ShownAnswer(msgspec.Struct, frozen=True):
-    """What a replay reads of an availability answer to check its age."""
+    """The fields of an availability answer that show its age."""
 
     pools: list[ShownPool]
     as_of: AsOf
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """What a replay reads of an error (RFC 9457)."""
+    """The fields that the replay reads from an error (RFC 9457)."""
 
     type: str = ""
     detail: str = ""
@@ -125,7 +142,7 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class Response(NamedTuple):
-    """A final answer, and what it took to get it. The times are seconds since 1970."""
+    """A final answer, with its number of attempts. The times are seconds since 1970."""
 
     status: int
     body: bytes
@@ -138,13 +155,18 @@ class Response(NamedTuple):
         return self.status == HTTPStatus.OK
 
     @property
+    def described(self) -> str:
+        """The status and the start of the body, for a message."""
+        return f"{self.status} {self.body[:200].decode(errors='replace')}"
+
+    @property
     def problem(self) -> Problem:
-        """The error's description; an empty one where the body is no problem document."""
+        """The problem document, or an empty one if the body is something else."""
         return _problem(self.body)
 
 
 class GaveUp(Exception):
-    """Nobody gave a final answer within the patience."""
+    """No node gave a final answer within ``patience_s``."""
 
     def __init__(self, what: str, patience_s: float, last: str) -> None:
         super().__init__(what, patience_s, last)
@@ -157,7 +179,7 @@ class GaveUp(Exception):
 
 
 class _Unreachable(Exception):
-    """Nobody listens where a certain node was to be asked."""
+    """The node that the request was meant for accepts no connection."""
 
 
 class ServiceClient:
@@ -172,7 +194,7 @@ class ServiceClient:
         self._follow_hints = follow_hints
         self._hints: OwnerHints[str] = OwnerHints()
         self._connections = connections
-        self._patience_s = patience_s
+        self.patience_s = patience_s
         self._session: aiohttp.ClientSession | None = None
         self._wall_offset_s = time.time() - time.perf_counter()
         self.retries = 0
@@ -191,23 +213,23 @@ class ServiceClient:
         await self._session.close()
 
     async def post(self, path: str, body: object, *, key: str, pool_id: str = "") -> Response:
-        """Sends a write until it has a final answer. ``pool_id`` is its only pool, if any. Raises ``GaveUp``."""
+        """Send a write until it has a final answer. ``pool_id`` is its only pool, if any. Raises ``GaveUp``."""
         headers = {"Content-Type": "application/json", "Idempotency-Key": key}
         return await self._send("POST", path, headers, msgspec.json.encode(body), pool_id=pool_id)
 
     async def get(self, path: str, *, pool_id: str = "") -> Response:
-        """Asks until there is a final answer. Raises ``GaveUp``."""
+        """Send a read until it has a final answer. Raises ``GaveUp``."""
         return await self._send("GET", path, {}, None, pool_id=pool_id)
 
     async def ask(self, url: str, path: str, body: object) -> Response | None:
-        """Asks one node, and no other, what only reads. ``None``: it cannot be reached. Raises ``GaveUp``."""
+        """Send a read to one node only. Return ``None`` if the node is unreachable. Raises ``GaveUp``."""
         try:
             return await self._send("POST", path, {"Content-Type": "application/json"}, msgspec.json.encode(body), url)
         except _Unreachable:
             return None
 
     async def ask_once(self, url: str, path: str, body: object) -> Response | None:
-        """Asks one node, once. ``None``: it gave no answer."""
+        """Send a read to one node, without retries. Return ``None`` if the node does not answer."""
         started_s = time.perf_counter()
         headers = {"Content-Type": "application/json"}
         try:
@@ -241,8 +263,8 @@ class ServiceClient:
             self.retries += 1
             wait_s = min(BACKOFF_MAX_S, max(wait_s, backoff_s * random.uniform(0.5, 1.0)))  # noqa: S311 (jitter)
             backoff_s = min(BACKOFF_MAX_S, backoff_s * 2)
-            if time.perf_counter() - started_s + wait_s > self._patience_s:
-                raise GaveUp(f"{method} {path}", self._patience_s, failure)
+            if time.perf_counter() - started_s + wait_s > self.patience_s:
+                raise GaveUp(f"{method} {path}", self.patience_s, failure)
             await asyncio.sleep(wait_s)
 
     def _first_node(self, pool_id: str) -> int:

@@ -1,7 +1,7 @@
-"""``replay``: real bookings, over HTTP, into a running service, and the proof that it made no mistake.
+"""The ``replay`` command, which sends real bookings to a running service and checks the results.
 
-The service may be killed and restarted on the way: every command is sent until it has its answer, under a key that
-makes it act once. Starting the same replay again is therefore harmless too: it gets the same answers.
+Nodes may be killed and restarted meanwhile, because each command is retried with its idempotency key. For the same
+reason, a second run of the same replay gets the same answers.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from examples.capacity_service.replay.bookings import (
     parse_bookings,
     peak_demand,
     recompute,
+    with_holds,
 )
 from examples.capacity_service.replay.client import GaveUp, ServiceClient
 from examples.capacity_service.replay.driver import Driver, Figures
@@ -45,12 +46,13 @@ __all__ = ["replay"]
 BOOKINGS_FILE = Path(__file__).parents[1] / "data" / "hotel_bookings.csv.gz"
 PERCENTILES = (50.0, 90.0, 99.0, 99.9, 100.0)
 PROGRESS_INTERVAL_S = 0.2
+ABANDON_PERCENT = 5
 
 R = TypeVar("R")
 
 
 def _parse_speed(context: click.Context, option: click.Parameter, value: str) -> float | None:
-    """``max`` is ``None``: no waiting."""
+    """Return the factor, or ``None`` for ``max``."""
     if value == "max":
         return None
     try:
@@ -113,6 +115,13 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
     help="Book all nights of a stay in one transaction, and cancel them in one. Implies --pools night. Stays of more "
     f"than {ITEMS_MAX} nights do not fit in a transaction, so they are left out and listed.",
 )
+@click.option("--holds", is_flag=True, help="Begin each booking as a hold, and then confirm or abandon it.")
+@click.option(
+    "--abandon-percent",
+    type=click.IntRange(0, 100),
+    default=ABANDON_PERCENT,
+    help="With --holds, the percentage of bookings whose hold is left to expire.",
+)
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=64, help="The number of commands in flight.")
 @click.option(
     "--timeout-s",
@@ -151,6 +160,8 @@ def replay(
     report: Path | None,
     atomic: bool = False,
     owner_hints: bool = True,
+    holds: bool = False,
+    abandon_percent: int = ABANDON_PERCENT,
 ) -> None:
     """Replay real hotel bookings and check the results.
 
@@ -158,15 +169,19 @@ def replay(
     answer within --timeout-s.
     """
     console = Console()
+    if not holds and _was_given("abandon_percent"):
+        raise click.BadParameter("only a hold can be abandoned, so add --holds", param_hint="--abandon-percent")
     by = PoolsBy(pools)
     if atomic and by is not PoolsBy.NIGHT:
-        if click.get_current_context().get_parameter_source("pools") is not ParameterSource.DEFAULT:
+        if _was_given("pools"):
             raise click.BadParameter("expected 'night', because --atomic books a stay's nights", param_hint="--pools")
         by = PoolsBy.NIGHT
     with gzip.open(BOOKINGS_FILE, "rt") as lines:
         stream = command_stream(parse_bookings(lines), by=by, limit=limit)
     too_long = _too_long(stream) if atomic else {}
     stream = [command for command in stream if command.booking not in too_long]
+    if holds:
+        stream = with_holds(stream, abandoned=abandon_percent / 100)
     capacities = {pool: capacity.capacity(peak) for pool, peak in peak_demand(stream).items()}
     expected = recompute(stream, capacities, atomic=atomic)
     with ExitStack() as stack:
@@ -182,6 +197,8 @@ def replay(
         except* (GaveUp, RuntimeError) as failures:
             raise click.ClickException(str(_first(failures))) from failures
     _summarize(console, "transactions" if atomic else "commands", driver.figures, client.retries, took_s)
+    if holds:
+        console.print(f"holds: {driver.figures.confirmed:,} confirmed, {driver.figures.expired:,} expired")
     if reads:
         _summarize_reads(console, asked, took_s)
     for booking, nights in too_long.items():
@@ -191,6 +208,10 @@ def replay(
     _conclude(console, driver.figures, len(expected.pools))
     if driver.figures.differing:
         sys.exit(1)
+
+
+def _was_given(parameter: str) -> bool:
+    return click.get_current_context().get_parameter_source(parameter) is not ParameterSource.DEFAULT
 
 
 def _too_long(stream: list[Command]) -> dict[int, int]:
@@ -274,7 +295,7 @@ def _summarize(console: Console, title: str, figures: Figures, retries: int, too
         ("sent", f"{figures.sent:,}"),
         ("accepted", f"{figures.accepted:,}"),
         ("rejected", f"{figures.rejected:,}"),
-        ("not sent (release of a rejected reservation)", f"{figures.not_sent:,}"),
+        ("not sent (the booking was rejected)", f"{figures.not_sent:,}"),
         ("retries", f"{retries:,}"),
         ("seconds", f"{took_s:.1f}"),
         ("per second", f"{figures.sent / took_s:,.0f}"),
@@ -325,7 +346,7 @@ def _conclude(console: Console, figures: Figures, pools: int) -> None:
 
 
 def _percentile(ordered: list[float], percentile: float) -> float:
-    """By the nearest rank."""
+    """Return a percentile, by the nearest-rank method."""
     rank = -(-len(ordered) * percentile // 100)
     return ordered[max(0, int(rank) - 1)]
 
@@ -338,7 +359,7 @@ def _first(failures: BaseExceptionGroup[Exception]) -> BaseException:
 
 
 def _run(main: Coroutine[Any, Any, R]) -> R:
-    """Runs on uvloop where the platform has it."""
+    """Run ``main``, on uvloop if that is installed."""
     loop_factory = None
     with suppress(ImportError):
         import uvloop

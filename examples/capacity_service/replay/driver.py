@@ -1,6 +1,6 @@
-"""Drives a stream of commands into a service: each pool's in order, the pools side by side, so many in flight.
+"""Sends a stream of commands to a service. Pools run concurrently, and each pool gets its commands in order.
 
-Every answer is compared with the recomputation on the way, and every pool in the end.
+The driver compares each answer with the recomputation, and each pool at the end.
 """
 
 from __future__ import annotations
@@ -24,22 +24,31 @@ from examples.capacity_service.replay.client import (
     Response,
     ServiceClient,
 )
+from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
 from examples.capacity_service.replay.reads import AvailabilityBody, Reads
 
 __all__ = ["DIFFERENCES_KEPT", "Driver", "Figures"]
 
 DIFFERENCES_KEPT = 20
-"""How many differences are kept as text; all are counted."""
+"""The number of differences that are kept as text. All are counted."""
 
 AHEAD_FACTOR = 64
-"""How many commands may wait for their pools, for each one in flight: enough to find pools that are free."""
+"""The number of requests that may wait for each one in flight. Reading ahead finds pools that are idle."""
 
 POOLS_PER_REQUEST = 200
-"""How many pools are asked for at once: their ids fit into a request, whatever they are."""
+"""The number of pools in one availability query. So many of the longest ids fit into a request."""
 
 READ_MODEL_MAX_S = 10.0
-"""How long a node may take to show what others have written; it promises a fraction of that."""
+"""The time that a node's view gets to catch up after the replay."""
 AVAILABILITY_RETRY_S = 0.1
+
+_ROUTES = {
+    "reserve": ("/rpc/reserve", "reservations"),
+    "confirm": ("/rpc/confirm", "confirmations"),
+    "expire": ("/rpc/confirm", "confirmations"),
+    "release": ("/rpc/release", "releases"),
+}
+"""The route of each operation, and the name of the list in the body of its ``-all`` route."""
 
 
 class ReserveBody(msgspec.Struct, frozen=True):
@@ -48,10 +57,11 @@ class ReserveBody(msgspec.Struct, frozen=True):
     pool_id: str
     reservation_id: str
     quantity: int = 1
+    hold_s: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class ReleaseBody(msgspec.Struct, frozen=True):
-    """The body of ``POST /rpc/release``."""
+    """The body of ``POST /rpc/release``, and of ``POST /rpc/confirm``."""
 
     reservation_id: str
 
@@ -75,11 +85,12 @@ class Line(msgspec.Struct, frozen=True):
     attempts: int
     status: int
     outcome: str
-    remaining: int
+    remaining: int | None
+    """``None`` for a confirmation or an expiry, whose answer does not have it."""
 
 
 class Figures:
-    """What is counted on the way. ``done`` counts commands, and the other figures count requests."""
+    """The counters of a replay. ``done`` counts commands, and the other figures count requests."""
 
     def __init__(self) -> None:
         self.done = 0
@@ -87,26 +98,28 @@ class Figures:
         self.accepted = 0
         self.rejected = 0
         self.not_sent = 0
+        self.confirmed = 0
+        self.expired = 0
         self.differing = 0
         self.differences: list[str] = []
         self.latencies_s: dict[str, list[float]] = {"reserve": [], "release": []}
 
     def differs(self, what: str) -> None:
-        """Counts a difference and keeps the first ones."""
+        """Count a difference, and keep its text if it is among the first."""
         self.differing += 1
         if len(self.differences) < DIFFERENCES_KEPT:
             self.differences.append(what)
 
 
 class _Read(NamedTuple):
-    """An answer, understood. ``accepted`` is ``None`` for one that nobody expects."""
+    """A decoded answer. ``accepted`` is ``None`` if the answer is neither a success nor an expected rejection."""
 
     accepted: bool | None
-    remaining: int
+    remaining: int | None
     name: str
     reservation_id: str
     version: int = 0
-    """Of the pool; 0 where the answer has none."""
+    """The pool's version, or 0 if the answer has none."""
 
 
 class Driver:
@@ -142,18 +155,18 @@ class Driver:
         self._ready: asyncio.Queue[range] = asyncio.Queue()
 
     async def create_pools(self, *, key: str) -> None:
-        """Creates every pool with its capacity, or sets the capacity of those that exist."""
+        """Create every pool with its capacity, or set the capacity of those that exist."""
 
         async def create(pool: str, figures: PoolFigures) -> None:
             body = PoolBody(self._pool_name(pool), figures.capacity)
             answer = await self._client.post("/rpc/pools", body, key=key, pool_id=body.pool_id)
             if not answer.ok:
-                raise RuntimeError(f"pool {pool} was not created: {_described(answer)}")
+                raise RuntimeError(f"pool {pool} was not created: {answer.described}")
 
         await self._each(create, self._expected.pools)
 
     async def drive(self) -> None:
-        """Sends all commands; returns once each has its final answer. Raises ``GaveUp`` in an exception group."""
+        """Send all commands, and wait for their final answers. Raises ``GaveUp`` in an exception group."""
         async with asyncio.TaskGroup() as group:
             workers = [group.create_task(self._work()) for _ in range(self._concurrency)]
             await self._feed()
@@ -162,13 +175,13 @@ class Driver:
                 worker.cancel()
 
     async def compare_pools(self) -> None:
-        """Asks for every pool, strongly consistent, and counts those that are not as recomputed."""
+        """Read each pool from its owner, and count the pools that differ from the recomputation."""
 
         async def compare(pool: str, expected: PoolFigures) -> None:
             pool_id = self._pool_name(pool)
             answer = await self._client.get(f"/rpc/pools/{pool_id}", pool_id=pool_id)
             if not answer.ok:
-                self.figures.differs(f"pool {pool}: {_described(answer)}")
+                self.figures.differs(f"pool {pool}: {answer.described}")
                 return
             read = msgspec.json.decode(answer.body, type=PoolAnswer)
             found = PoolFigures(read.capacity, read.reserved, read.remaining)
@@ -178,8 +191,10 @@ class Driver:
         await self._each(compare, self._expected.pools)
 
     async def compare_availability(self, url: str) -> bool:
-        """Asks one node's read model for every pool, until it shows what was recomputed, or has had time enough; counts
-        the pools that it then shows otherwise. ``False``: the node cannot be reached."""
+        """Wait for one node's view to match the recomputation, and count the pools that still differ.
+
+        Return ``False`` if the node is unreachable.
+        """
         differing = dict(self._expected.pools)
         until_s = time.perf_counter() + READ_MODEL_MAX_S
         while True:
@@ -201,7 +216,7 @@ class Driver:
         return True
 
     async def _shown(self, url: str, pools: list[str]) -> dict[str, tuple[int, int]] | None:
-        """Capacity and what remains, by pool."""
+        """Return each pool's capacity and remaining units, or ``None`` if the node is unreachable."""
         shown: dict[str, tuple[int, int]] = {}
         for first in range(0, len(pools), POOLS_PER_REQUEST):
             ids = [self._pool_name(pool) for pool in pools[first : first + POOLS_PER_REQUEST]]
@@ -209,7 +224,7 @@ class Driver:
             if answer is None:
                 return None
             if not answer.ok:
-                self.figures.differs(f"availability at {url}: {_described(answer)}")
+                self.figures.differs(f"availability at {url}: {answer.described}")
                 continue
             read = msgspec.json.decode(answer.body, type=AvailabilityAnswer)
             shown |= {pool.pool_id: (pool.capacity, pool.remaining) for pool in read.pools}
@@ -227,7 +242,7 @@ class Driver:
                 group.create_task(work(remaining))
 
     async def _feed(self) -> None:
-        """Hands out the requests in the stream's order; one is ready when it is the first in each of its pools."""
+        """Queue the requests in the stream's order. A request is ready when it is the first in each of its pools."""
         started_s = time.perf_counter()
         for request in requests_of(self._stream, atomic=self._atomic):
             if self._speed is not None:
@@ -259,46 +274,67 @@ class Driver:
             self._ready.task_done()
 
     async def _execute(self, commands: Sequence[Command], expected: Sequence[Outcome]) -> None:
-        """Sends the commands of one request and compares their outcomes with what they should be."""
+        """Send the commands of one request, and compare their outcomes with the expected ones."""
         first = commands[0]
         places = [(command.booking, command.pool) for command in commands]
         full_ids = [""] * len(commands)
         bodies: Sequence[ReserveBody | ReleaseBody]
         if first.op == "reserve":
-            bodies = [ReserveBody(self._pool_name(command.pool), f"b{command.booking}") for command in commands]
+            hold_s = first.hold_s or msgspec.UNSET
+            bodies = [ReserveBody(self._pool_name(each.pool), f"b{each.booking}", hold_s=hold_s) for each in commands]
         elif all(place in self._reservation_ids for place in places):
-            # Taken out: memory holds only what is still held.
-            full_ids = [self._reservation_ids.pop(place) for place in places]
+            full_ids = [self._reservation_ids[place] for place in places]
+            if first.op != "confirm":  # This is the booking's last step.
+                for place in places:
+                    del self._reservation_ids[place]
             bodies = [ReleaseBody(full_id) for full_id in full_ids]
         else:
             self.figures.not_sent += 1
             if expected[0].accepted is not None:
                 self.figures.differs(f"{first}: nothing is held, recomputed {expected[0]}")
             return
-        if self._atomic:
-            member = "reservations" if first.op == "reserve" else "releases"
-            answer = await self._client.post(f"/rpc/{first.op}-all", {member: bodies}, key=first.key)
+        if first.op == "expire":
+            for command, full_id in zip(commands, full_ids, strict=True):
+                await wait_for_expiry(self._client, full_id, self._pool_name(command.pool))
+        answer = await self._post(first, bodies)
+        if first.op in ("confirm", "expire"):
+            reads = self._check_confirmation(first, answer, full_ids)
         else:
-            pool_id = self._pool_name(first.pool)
-            answer = await self._client.post(f"/rpc/{first.op}", bodies[0], key=first.key, pool_id=pool_id)
-        reads = _read(first.op, answer, full_ids, atomic=self._atomic)
+            reads = _read(first.op, answer, full_ids, atomic=self._atomic)
+            self._compare(commands, answer, reads, expected)
         self._count(first.op, answer, reads[0])
-        self._compare(commands, answer, reads, expected)
         for command, place, read in zip(commands, places, reads, strict=True):
             if first.op == "reserve" and read.accepted:
                 self._reservation_ids[place] = read.reservation_id
             self._write_line(command, answer, read)
-            if self._reads is not None and read.version:
+            if self._reads is not None and read.version and read.remaining is not None:
                 self._reads.note(self._pool_name(command.pool), read.version, read.remaining)
         if self._reads is not None:
             await self._reads.ask()
+
+    async def _post(self, first: Command, bodies: Sequence[ReserveBody | ReleaseBody]) -> Response:
+        route, member = _ROUTES[first.op]
+        if self._atomic:
+            return await self._client.post(f"{route}-all", {member: bodies}, key=first.key)
+        return await self._client.post(route, bodies[0], key=first.key, pool_id=self._pool_name(first.pool))
+
+    def _check_confirmation(self, first: Command, answer: Response, full_ids: Sequence[str]) -> list[_Read]:
+        """Check that a confirmation has succeeded or, after the expiry, that it was rejected."""
+        outcome = outcome_of_confirmation(answer, full_ids, atomic=self._atomic)
+        if first.op == "confirm" and outcome == "confirmed":
+            self.figures.confirmed += 1
+        elif first.op == "expire" and outcome == "reservation-expired":
+            self.figures.expired += 1
+        else:
+            self.figures.differs(f"{first}: the confirmation got {answer.described}")
+        return [_Read(answer.ok, None, outcome, full_id) for full_id in full_ids]
 
     def _count(self, op: str, answer: Response, read: _Read) -> None:
         figures = self.figures
         figures.sent += 1
         figures.accepted += read.accepted is True
         figures.rejected += read.accepted is False
-        figures.latencies_s[op].append(answer.ended_s - answer.started_s)
+        figures.latencies_s.setdefault(op, []).append(answer.ended_s - answer.started_s)
 
     def _compare(
         self, commands: Sequence[Command], answer: Response, reads: Sequence[_Read], expected: Sequence[Outcome]
@@ -309,11 +345,11 @@ class Driver:
             compared = [each for each in compared if each[2].remaining == 0][:1]
             full = compared[0][0]
             if answer.problem.pool_id != self._pool_name(full.pool):
-                self.figures.differs(f"{full}: {_described(answer)}, recomputed a rejection by this pool")
+                self.figures.differs(f"{full}: {answer.described}, recomputed a rejection by this pool")
                 return
         for command, read, outcome in compared:
             if (read.accepted, read.remaining) != outcome:
-                self.figures.differs(f"{command}: {_described(answer)}, recomputed {outcome}")
+                self.figures.differs(f"{command}: {answer.described}, recomputed {outcome}")
 
     def _write_line(self, command: Command, answer: Response, read: _Read) -> None:
         if self._report is not None:
@@ -353,7 +389,3 @@ def _read(op: str, answer: Response, full_ids: Sequence[str], *, atomic: bool) -
         ]
     except (msgspec.DecodeError, ValueError) as error:
         return [_Read(None, 0, f"undecodable: {error}", full_id) for full_id in full_ids]
-
-
-def _described(answer: Response) -> str:
-    return f"{answer.status} {answer.body[:200].decode(errors='replace')}"

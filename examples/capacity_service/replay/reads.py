@@ -1,11 +1,11 @@
-"""Availability asked all the while: what each node's read model shows is held against what it has promised.
+"""Queries availability during a replay, and checks each node's view against its guarantees.
 
-After each command some questions are asked, of all nodes in turn, about the pool that was just written and some that
-were before. Three things must hold of every answer, whatever fails meanwhile:
+After each command, the nodes take turns to answer queries about the pools that were written last. Each answer must
+meet three conditions, even while nodes fail:
 
-- what was answered longer ago than ``as_of.oldest_source_ms`` before the question is shown, or something newer;
-- a pool never goes back at a node, as long as that runs;
-- what is shown at a version is what the write with this version has answered.
+- It shows every write that was acknowledged more than ``as_of.oldest_source_ms`` before the query.
+- A pool's version never decreases at a running node.
+- A pool's remaining units equal those in the answer to the write with the same version.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class AvailabilityBody(msgspec.Struct, frozen=True):
 
 
 class Unanswered(NamedTuple):
-    """A question without an answer: the node could not be reached, or could not serve, at the moment."""
+    """A query that failed, because its node was unreachable or not ready."""
 
     url: str
     began_s: float
@@ -41,7 +41,7 @@ class Unanswered(NamedTuple):
 
 
 class _Written:
-    """What is known of one pool by the answers to its writes."""
+    """One pool's state, according to the answers to its writes."""
 
     __slots__ = ("answered_s", "remaining", "version")
 
@@ -49,11 +49,11 @@ class _Written:
         self.version = 0
         self.answered_s = 0.0
         self.remaining: OrderedDict[int, int] = OrderedDict()
-        """By version, of the last ones."""
+        """The remaining units at each of the latest versions."""
 
 
 class Reads:
-    """So many questions for each command."""
+    """Sends ``per_command`` availability queries after each command, and checks their answers."""
 
     def __init__(
         self, client: ServiceClient, urls: Sequence[str], *, per_command: int, differs: Callable[[str], None]
@@ -62,7 +62,7 @@ class Reads:
         self.unanswered: list[Unanswered] = []
         self.latencies_s: list[float] = []
         self.oldest_ms: list[int] = []
-        """What the answers said of their age."""
+        """The age that each answer reported."""
         self._client = client
         self._urls = list(urls)
         self._per_command = per_command
@@ -72,7 +72,7 @@ class Reads:
         self._shown: dict[str, dict[str, int]] = {url: {} for url in self._urls}
 
     def note(self, pool_id: str, version: int, remaining: int) -> None:
-        """A write was answered just now."""
+        """Record a write that has just been acknowledged."""
         written = self._written.get(pool_id)
         if written is None:
             written = self._written[pool_id] = _Written()
@@ -86,7 +86,7 @@ class Reads:
             written.version, written.answered_s = version, time.perf_counter()
 
     async def ask(self) -> None:
-        """Asks what is due for one command."""
+        """Send the queries that follow one command."""
         for _ in range(self._per_command):
             self._turn = (self._turn + 1) % len(self._urls)
             await self._ask_one(self._urls[self._turn])
@@ -100,7 +100,7 @@ class Reads:
         self.asked += 1
         if answer is None or not answer.ok:
             self.unanswered.append(Unanswered(url, began_s, time.perf_counter()))
-            # It may be another process that answers there next.
+            # The node may restart, and its new view may begin at older versions.
             self._shown[url] = {}
             return
         self.latencies_s.append(time.perf_counter() - began_s)

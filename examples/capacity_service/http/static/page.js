@@ -21,6 +21,7 @@ let nextPage = null;
 let held = JSON.parse(storage.getItem("held") ?? "[]");
 let undecided = JSON.parse(storage.getItem("undecided") ?? "[]"); // commands that have no result yet
 const sending = new Set(); // those of them that are on their way
+let serviceTimeS = null; // holds count down by the service's clock, because the visitor's may be wrong
 let answeredAt = Date.now();
 let visibleSince = Date.now();
 let asked = 0;
@@ -70,8 +71,10 @@ function drawPools(state) {
     set(find(".swatch"), "", `swatch ${colourOf(owner)}`);
     set(find(".owner"), owner ?? "moving");
     set(find(".badge"), Date.now() - row.moved?.at < REMEMBERED_MS ? `moved from ${row.moved.from}` : "");
-    find("button").ariaLabel = `Reserve ${pool.pool_id}`;
-    onCommand(find("button"), () => reserve(pool.pool_id));
+    find(".hold").ariaLabel = `Hold ${pool.pool_id}`;
+    onCommand(find(".hold"), () => $("seconds").reportValidity() && reserve("hold", pool.pool_id, $("seconds").valueAsNumber));
+    find(".reserve").ariaLabel = `Reserve ${pool.pool_id}`;
+    onCommand(find(".reserve"), () => reserve("reserve", pool.pool_id));
   });
   const { skipped } = pages.at(-1);
   const last = skipped + state.pools.length;
@@ -136,37 +139,75 @@ function drawTotals({ totals, incomplete }) {
   $("rates").setAttribute("points", rates.map((rate, index) => `${index * step},${1 - rate / Math.max(1, ...rates)}`).join(" "));
 }
 
+const describe = ({ quantity, pool_id }) => `${count(quantity, "unit")} of ${pool_id}`;
+const isOpenHold = (reservation) => Boolean(reservation.expires_at) && !reservation.outcome;
+const secondsLeft = (hold) => Math.max(0, Math.min(hold.hold_s, Date.parse(hold.expires_at) / 1000 - serviceTimeS));
+
+function drawReservation(find, reservation) {
+  const { reservation_id, outcome } = reservation;
+  const what = describe(reservation);
+  set(find(".id"), what);
+  set(find(".badge"), outcome ?? "", `badge ${outcome === "expired" ? "error" : "ok"}`);
+  find(".level").hidden = !isOpenHold(reservation);
+  find(".confirm").hidden = !isOpenHold(reservation);
+  if (isOpenHold(reservation)) {
+    const left = secondsLeft(reservation);
+    find("progress").value = left / reservation.hold_s;
+    set(find(".level span"), `${number(Math.ceil(left))} s left`);
+    find(".confirm").ariaLabel = `Confirm ${what}`;
+    onCommand(find(".confirm"), () => start(`confirm ${reservation_id}`, "confirm", { reservation_id }));
+  }
+  const verb = outcome === "expired" ? "Dismiss" : "Release";
+  set(find(".release"), verb);
+  find(".release").ariaLabel = `${verb} ${what}`;
+  onCommand(find(".release"), () => {
+    if (outcome !== "expired") return start(`release ${reservation_id}`, "release", { reservation_id });
+    forget(reservation_id);
+    drawReservations();
+  });
+}
+
 // Both lists survive a reload of the tab.
 function drawReservations() {
   storage.setItem("held", JSON.stringify(held));
   storage.setItem("undecided", JSON.stringify(undecided));
   const hadFocus = document.activeElement.closest("#held, #undecided");
-  drawRows($("held"), "held-row", held, (each) => each.reservation_id, (find, { reservation_id, pool_id, quantity }) => {
-    const what = `${count(quantity, "unit")} of ${pool_id}`;
-    set(find(".id"), what);
-    find("button").ariaLabel = `Release ${what}`;
-    onCommand(find("button"), () => start(`release ${reservation_id}`, "release", { reservation_id }));
-  });
+  drawRows($("held"), "held-row", held, (each) => each.reservation_id, drawReservation);
   drawRows($("undecided"), "undecided-row", undecided.filter((each) => !sending.has(each)), (each) => each.key, (find, command) => {
     set(find("span"), `The request to ${command.what} got no result, and may have taken effect.`);
     onCommand(find("button"), () => send(command));
   });
-  if (hadFocus && !hadFocus.contains(document.activeElement)) $("held-title").focus();
+  if (hadFocus && (document.activeElement.hidden || !hadFocus.contains(document.activeElement))) $("held-title").focus();
 }
 
 function forget(id) {
   held = held.filter((each) => each.reservation_id !== id);
 }
 
-// Checks one reservation in turn. Another client may have released it, or the journal may have been replaced.
+// Only the service decides that a hold has expired: another client may have confirmed it at the last moment.
+function update(reservation, found) {
+  if (found.status === "expired") {
+    if (reservation.outcome !== "expired") say(`Your hold on ${describe(reservation)} has expired.`, "warning");
+    reservation.outcome = "expired";
+  } else if (found.held === 0) {
+    forget(reservation.reservation_id);
+  } else {
+    reservation.quantity = found.held;
+    if (isOpenHold(reservation) && !found.expires_at) reservation.outcome = "confirmed";
+  }
+}
+
+// Checks one reservation in turn, and overdue holds first. Another client may have released it, or the journal may have been replaced.
 let checked = 0;
 async function checkHeld() {
-  if (!held.length) return;
+  let candidates = held.filter((each) => isOpenHold(each) && secondsLeft(each) === 0);
+  if (!candidates.length) candidates = held.filter((each) => each.outcome !== "expired");
+  if (!candidates.length) return;
   checked += 1;
-  const reservation = held[checked % held.length];
+  const reservation = candidates[checked % candidates.length];
   const { status, body } = await readReservation(reservation.reservation_id);
-  if (status === 404 || body?.held === 0) forget(reservation.reservation_id);
-  else if (status === 200) reservation.quantity = body.held;
+  if (status === 404) forget(reservation.reservation_id);
+  else if (status === 200) update(reservation, body);
   drawReservations();
 }
 
@@ -199,6 +240,8 @@ async function refresh() {
   drawNodes(body);
   drawTotals(body);
   drawPools(body);
+  serviceTimeS = body.totals.time_s;
+  drawReservations();
   drawRows($("latest"), "latest-row", body.latest, (pool) => pool.pool_id, drawLevel);
   if (body.incomplete) drawConnection(`Incomplete on ${body.node}`, "warning", `The numbers are incomplete. ${body.incomplete}`);
   else if (body.age_s === null || body.age_s > BEHIND_S) drawConnection(`Catching up on ${body.node}`, "warning");
@@ -226,9 +269,16 @@ const ON_REPLY = {
     showPages(pages.slice(0, 1));
     return `${reply.pool_id} has a capacity of ${number(reply.capacity)}.`;
   },
-  reserve(reply) {
-    held.push(reply);
-    return `Reserved ${count(reply.quantity, "unit")} of ${reply.pool_id}, which has ${number(reply.remaining)} left.`;
+  reserve(reply, { hold_s }) {
+    held.push({ ...reply, hold_s });
+    if (hold_s) return `Holding ${describe(reply)} for ${count(hold_s, "second")}. Confirm under "Your reservations".`;
+    return `Reserved ${describe(reply)}, which has ${number(reply.remaining)} left.`;
+  },
+  confirm(reply) {
+    const reservation = held.find((each) => each.reservation_id === reply.reservation_id);
+    if (reservation) update(reservation, reply);
+    if (reply.held === 0) return `${reply.reservation_id} was released before the confirmation.`;
+    return `Confirmed ${count(reply.held, "unit")} of ${reply.pool_id}.`;
   },
   release(reply) {
     forget(reply.reservation_id);
@@ -249,7 +299,7 @@ async function send(command) {
     say(`The request to ${what} got no result. You can safely retry it under "Your reservations".`, "warning");
   } else {
     undecided = undecided.filter((each) => each !== command);
-    if (answer.status === 200) say(ON_REPLY[call](answer.body), "ok");
+    if (answer.status === 200) say(ON_REPLY[call](answer.body, body), "ok");
     else say(`Cannot ${what}: ${answer.body.detail}`, "error");
   }
   drawReservations();
@@ -265,10 +315,10 @@ function start(what, call, body) {
 }
 
 // The reservation's own id keeps a retry safe after the service has forgotten the key.
-function reserve(id) {
+function reserve(verb, id, hold_s) {
   if (!$("units").reportValidity()) return;
   const quantity = $("units").valueAsNumber;
-  start(`reserve ${count(quantity, "unit")} of ${id}`, "reserve", { pool_id: id, quantity, reservation_id: randomId() });
+  start(`${verb} ${count(quantity, "unit")} of ${id}`, "reserve", { pool_id: id, quantity, hold_s, reservation_id: randomId() });
 }
 
 $("create").onsubmit = (event) => {

@@ -1,0 +1,49 @@
+"""The two ends of a hold in a replay: its confirmation, and its expiry."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+
+import msgspec
+
+from examples.capacity_service.replay.bookings import ABANDONED_HOLD_S
+from examples.capacity_service.replay.client import ConfirmAllAnswer, ReservationAnswer, Response, ServiceClient
+
+__all__ = ["outcome_of_confirmation", "wait_for_expiry"]
+
+POLL_S = 0.25
+
+
+async def wait_for_expiry(client: ServiceClient, reservation_id: str, pool_id: str) -> None:
+    """Wait until the service has freed a hold. Raises ``RuntimeError`` if it does not, and ``GaveUp``.
+
+    The error ends the replay, which would otherwise wait this long for each of thousands of holds.
+    """
+    until_s = time.perf_counter() + ABANDONED_HOLD_S + client.patience_s
+    while True:
+        answer = await client.get(f"/rpc/reservations/{reservation_id}", pool_id=pool_id)
+        if answer.ok:
+            found = msgspec.json.decode(answer.body, type=ReservationAnswer)
+            if found.status == "expired" and found.held == 0:
+                return
+        if not answer.ok or time.perf_counter() > until_s:
+            raise RuntimeError(f"The hold {reservation_id} should have expired, but its look-up is {answer.described}")
+        await asyncio.sleep(POLL_S)
+
+
+def outcome_of_confirmation(answer: Response, reservation_ids: Sequence[str], *, atomic: bool) -> str:
+    """Return ``confirmed`` if each reservation now holds its unit without an expiry. Otherwise name the failure."""
+    if not answer.ok:
+        return answer.problem.name
+    try:
+        if atomic:
+            found = msgspec.json.decode(answer.body, type=ConfirmAllAnswer).reservations
+        else:
+            found = [msgspec.json.decode(answer.body, type=ReservationAnswer)]
+    except msgspec.DecodeError as error:
+        return f"undecodable: {error}"
+    if found != [ReservationAnswer(each, held=1, status="held") for each in reservation_ids]:
+        return "not confirmed"
+    return "confirmed"

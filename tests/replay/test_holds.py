@@ -1,0 +1,95 @@
+"""The replay with holds: its stream, the command, and the faults of a service that it must notice."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import date
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from examples.capacity_service.replay import command as replay_module
+from examples.capacity_service.replay.bookings import Command, PoolsBy, command_stream, recompute, with_holds
+from examples.capacity_service.replay.client import Response, ServiceClient
+from examples.capacity_service.replay.driver import Driver
+from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
+from tests.capacity_service.service import serving, settings
+from tests.replay.real_bookings import real_bookings
+
+pytestmark = pytest.mark.thorough
+
+
+def arrivals():
+    return [each for each in real_bookings() if each.arrival == date(2016, 8, 1)]
+
+
+def test_a_booking_that_is_cancelled_during_its_checkout_is_confirmed_first():
+    stream = with_holds([Command(1, 1, "reserve", "a"), Command(2, 1, "release", "a")], abandoned=0)
+    assert [command.op for command in stream] == ["reserve", "confirm", "release"]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_the_pools_end_as_if_the_abandoned_bookings_had_never_been_made(atomic):
+    plain = command_stream(arrivals(), by=PoolsBy.NIGHT)
+    stream = with_holds(plain, abandoned=0.3)
+    abandoned = {command.booking for command in stream if command.op == "expire"}
+    assert 0.2 < len(abandoned) / len(arrivals()) < 0.4
+    paid = [command for command in plain if command.booking not in abandoned]
+    capacities = {command.pool: 60 for command in plain}
+    assert recompute(stream, capacities, atomic=atomic).pools == recompute(paid, capacities, atomic=atomic).pools
+
+
+@pytest.mark.parametrize("options", [[], ["--atomic"]], ids=["single", "atomic"])
+async def test_real_bookings_are_confirmed_or_expire_and_a_second_run_agrees(options, tmp_path, monkeypatch):
+    monkeypatch.setattr(replay_module, "parse_bookings", lambda lines: arrivals())
+    report = tmp_path / "report"
+    runs = []
+    async with serving(settings(tmp_path)) as service:
+        arguments = ["--url", service.base, "--holds", "--limit=40", "--reads=1", f"--report={report}", *options]
+        for _ in range(2):
+            result = await asyncio.to_thread(CliRunner().invoke, replay_module.replay, arguments)
+            assert result.exit_code == 0, result.output
+            lines = [msgspec.json.decode(line) for line in report.read_bytes().splitlines()]
+            runs.append({(line["booking"], line["outcome"]) for line in lines})
+    assert runs[0] == runs[1]
+    outcomes = {outcome for _, outcome in runs[0]}
+    assert outcomes == {"reserved", "insufficient-capacity", "confirmed", "reservation-expired", "released"}
+
+
+def test_only_holds_can_be_abandoned(monkeypatch):
+    monkeypatch.setattr(replay_module, "parse_bookings", lambda lines: pytest.fail("The replay has started."))
+    result = CliRunner().invoke(replay_module.replay, ["--abandon-percent=5"])
+    assert result.exit_code == 2
+    assert "--holds" in result.output
+
+
+async def test_a_hold_that_does_not_expire_ends_the_replay(tmp_path):
+    async with serving(settings(tmp_path)) as service, ServiceClient([service.base], connections=1, patience_s=0) as c:
+        await service.pool("a")
+        await service.reserve("a", reservation_id="b1", hold_s=600)
+        with pytest.raises(RuntimeError, match="a~b1"):
+            await wait_for_expiry(c, "a~b1", "a")
+
+
+@pytest.mark.parametrize(("abandoned", "status"), [(1, 200), (0, 409)], ids=["accepts-late", "expires-early"])
+async def test_the_driver_notices_a_wrong_answer_to_a_confirmation(abandoned, status, tmp_path):
+    class Faulty(ServiceClient):
+        async def post(self, path, body, **options):
+            if path != "/rpc/confirm":
+                return await super().post(path, body, **options)
+            answer = {"reservation_id": "a~b1", "held": 1, "status": "held", "type": "reservation-expired"}
+            return Response(status, msgspec.json.encode(answer), 1, 0, 0)
+
+    stream = with_holds([Command(1, 1, "reserve", "a")], abandoned=abandoned)
+    async with serving(settings(tmp_path)) as service, Faulty([service.base], connections=1, patience_s=60) as client:
+        driver = Driver(client, stream, recompute(stream, {"a": 1}), concurrency=1)
+        await driver.create_pools(key="create")
+        await driver.drive()
+    [difference] = driver.figures.differences
+    assert f"got {status}" in difference
+
+
+def test_a_confirmation_that_keeps_its_expiry_does_not_count():
+    body = b'{"reservation_id": "a~b1", "held": 1, "status": "held", "expires_at": "2030-01-01T00:00:00Z"}'
+    assert outcome_of_confirmation(Response(200, body, 1, 0, 0), ["a~b1"], atomic=False) == "not confirmed"
