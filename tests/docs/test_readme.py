@@ -21,7 +21,8 @@ from tests.docs.pages import blocks
 PROJECT = Path(__file__).parents[2]
 README = (PROJECT / "README.md").read_text()
 SERVICE = (PROJECT / "examples" / "capacity_service" / "README.md").read_text()
-SHELL_BLOCKS = re.findall(r"^```sh\n(.*?)^```$", SERVICE, re.MULTILINE | re.DOTALL)
+FULL_SERVICE = SERVICE.partition("\n## The full service\n")[2]
+SHELL_BLOCKS = re.findall(r"^```sh\n(.*?)^```$", FULL_SERVICE, re.MULTILINE | re.DOTALL)
 PYTHON_BLOCKS = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 TUTORIAL = (PROJECT / "docs" / "tutorials" / "entities.md").read_text()
 WORKFLOW_BLOCKS = blocks("tutorials/workflows.md")
@@ -95,9 +96,7 @@ def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_
 @pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
 async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Path) -> None:
-    lines = [
-        line for block in SHELL_BLOCKS for line in block.splitlines() if "curl" in line or line.startswith("token=")
-    ]
+    lines = [line for line in "".join(SHELL_BLOCKS).splitlines() if re.search("curl|^token=|^rpc ", line)]
     endless = [line for line in lines if line.startswith("curl -N")]
     assert len(endless) == 1
     lines = [f"{line}; echo" for line in lines if line not in endless]
@@ -108,9 +107,16 @@ async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Pat
             printed, _ = await shell.communicate()
     assert shell.returncode == 0
     *answers, token = printed.decode().split()
-    made, reserved, described, _, both, freed, shown = (json.loads(answer) for answer in answers)
+    made, reserved, described, *changes, _, both, freed, shown = (json.loads(answer) for answer in answers)
     assert (made["remaining"], reserved["remaining"], described["remaining"]) == (8, 5, 5)
     assert [each["remaining"] for each in (*both["reservations"], *freed["releases"])] == [4, 0, 5, 1]
-    _, gpus = shown["pools"]
+    _, _, held, confirmed, moved, restocked, closed = changes
+    assert "expires_at" in held
+    assert confirmed["held"] == 1
+    assert moved["reservation_id"].startswith("tuesday~")
+    assert restocked["remaining"] == 3
+    assert closed["remaining"] == 2
+    assert [pool["pool_id"] for pool in shown["pools"]] == ["disk", "gpu-a100", "tuesday"]
+    gpus = shown["pools"][1]
     assert gpus["remaining"] == 4
     assert decode_token(token) == ("gpu-a100", gpus["version"])
