@@ -1,7 +1,7 @@
-"""Every state that every pool ever had, for reports and warehouses: a table, and Parquet files with a day each.
+"""Exports every past state of every pool to a SQL table, and to one Parquet file per day.
 
-The table follows from the journal, each event once. A day's file is made from the table, and made anew when it has
-fewer rows. So it does not matter when this ends, nor how often it runs.
+A projection applies each event to the table once. A day's file is written from the table, and rewritten when the table
+has more rows. So the export can be stopped and repeated at any time.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _COLUMNS = {
 
 
 class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
-    """A row for each version of each pool: what it had then, and what has made it so."""
+    """One row for each version of each pool, with its figures and the command that caused it."""
 
     pool: str = key()
     version: int = key(int)
@@ -53,9 +53,9 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
     time: datetime | None = None
     command: str = ""
     reservation: str | None = None
-    """That which was made or released."""
+    """The reservation that the event concerns."""
     quantity: int = 0
-    """What that took; less than 0: what it gave back."""
+    """The units that the event took. It is negative if the event freed units."""
     capacity: int = 0
     reserved: int = 0
     region: str | None = None
@@ -101,7 +101,7 @@ def _literal(path: Path) -> str:
 
 
 async def export(projections: Projections, directory: Path) -> list[date]:
-    """Writes the days of which ``directory`` lacks something, as ``day=2026-12-24/states.parquet``; returns them."""
+    """Write each missing or outdated file, such as ``day=2026-12-24/states.parquet``, and return their days."""
     states = projections.table(PoolStates)
     async with projections.engine.connect() as db:
         counted = await db.execute(sa.select(states.c.day, sa.func.count()).group_by(states.c.day))
@@ -130,7 +130,7 @@ def _rows(file: Path) -> int:
 
 
 def _write(lines: Path, file: Path) -> None:
-    """Makes the file from lines of JSON; it is there as a whole, or not."""
+    """Convert JSON lines to Parquet, and replace the file atomically."""
     unfinished = file.with_suffix(".unfinished")
     duckdb.read_json(
         _literal(lines), hive_partitioning=False, format="newline_delimited", columns=_COLUMNS
@@ -142,8 +142,10 @@ def _write(lines: Path, file: Path) -> None:
 async def run(
     journal: str, database: str, parquet: Path, every_s: float, once: bool, say: Callable[[str], None]
 ) -> None:
-    """Fills the table and the files until SIGTERM or SIGINT, or ``once``. Raises ``ProjectionStopped`` if events are
-    missing at the end."""
+    """Update the table and the files until SIGTERM or SIGINT, or only ``once``.
+
+    Raises ``ProjectionStopped`` if events are missing at the end.
+    """
     stopped = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)

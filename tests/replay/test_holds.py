@@ -15,7 +15,9 @@ from examples.capacity_service.replay.client import Response, ServiceClient
 from examples.capacity_service.replay.driver import Driver
 from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
 from tests.capacity_service.service import serving, settings
+from tests.processes.nodes import processes
 from tests.replay.real_bookings import real_bookings
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -55,6 +57,24 @@ async def test_real_bookings_are_confirmed_or_expire_and_a_second_run_agrees(opt
     assert runs[0] == runs[1]
     outcomes = {outcome for _, outcome in runs[0]}
     assert outcomes == {"reserved", "insufficient-capacity", "confirmed", "reservation-expired", "released"}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(500)
+async def test_a_replay_with_holds_is_exact_when_one_of_three_nodes_is_killed(tmp_path):
+    report = tmp_path / "report"
+    report.touch()
+    async with processes(tmp_path, ["n1", "n2", "n3"]) as nodes:
+        await nodes.start_all()
+        urls = ",".join(node.url for node in nodes.all)
+        arguments = ["--url", urls, "--holds", "--limit=3000", f"--report={report}"]
+        replay = asyncio.create_task(asyncio.to_thread(CliRunner().invoke, replay_module.replay, arguments))
+        await until(lambda: report.stat().st_size > 300_000, within_s=120)
+        assert not replay.done()
+        await nodes[0].kill()
+        result = await replay
+    assert result.exit_code == 0, result.output
+    assert b"reservation-expired" in report.read_bytes()
 
 
 def test_only_holds_can_be_abandoned(monkeypatch):

@@ -277,7 +277,6 @@ const ON_REPLY = {
   confirm(reply) {
     const reservation = held.find((each) => each.reservation_id === reply.reservation_id);
     if (reservation) update(reservation, reply);
-    if (reply.held === 0) return `${reply.reservation_id} was released before the confirmation.`;
     return `Confirmed ${count(reply.held, "unit")} of ${reply.pool_id}.`;
   },
   release(reply) {
