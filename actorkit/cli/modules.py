@@ -98,4 +98,11 @@ def import_demo(module: str) -> ModuleType:
         package = module_from_spec(spec)
         sys.modules[_DEMO] = package  # first, because the package imports one of its own modules
         spec.loader.exec_module(package)
-    return import_module(f"{_DEMO}.{module}")
+    if "examples" in sys.modules:
+        return import_module(f"{_DEMO}.{module}")
+    # An import statement that loads a parent package, or a module that it lists, also imports the top-level package.
+    sys.modules["examples"] = ModuleType("examples")
+    try:
+        return import_module(f"{_DEMO}.{module}")
+    finally:
+        del sys.modules["examples"]
