@@ -196,7 +196,9 @@ class Peering:
         A frame costs both nodes more than a call does. An idle loop passes these turns in microseconds, whereas a busy
         one adds messages in most of them.
         """
-        queued_bytes = sum(route.send_queue.size_bytes for route in self._dirty)
+        queued_bytes = 0
+        for route in self._dirty:
+            queued_bytes += route.send_queue.size_bytes
         if turns and 0 < queued_bytes < _GATHER_MAX_BYTES and self._loop.time() < until_s:
             self._loop.call_soon(self._gather, turns - 1, until_s)
         else:

@@ -20,6 +20,7 @@ wait in turn.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -129,7 +130,10 @@ class Holds:
             # Rounded, so that many hops find their bucket in ``recent``.
             wait_s = int(max(within_s - hop.reserve_s, 0) * TICKS_PER_S) / TICKS_PER_S
             bucket = self._late_hops.recent.get(wait_s) or self._late_hops.within(wait_s)
-            bucket[_LateHop(call)] = None
+            late = _LateHop(call)
+            bucket[late] = None
+            # Otherwise the bucket would keep the hop and all its promises for seconds after their commit.
+            call.future.add_done_callback(partial(bucket.pop, late))
 
     @property
     def may_chain(self) -> bool:

@@ -314,7 +314,8 @@ class Participant:
         self._answer.add_done_callback(partial(self._pass_back, onward))
         hold_s = onward.args[0].hold_s
         if hold_s < 0:
-            self._entity.services.loop.call_at(self._call.begun_s - hold_s, onward.expire_if_queued)
+            timer = self._entity.services.loop.call_at(self._call.begun_s - hold_s, onward.expire_if_queued)
+            self._answer.add_done_callback(lambda _: timer.cancel())
         return self.successor
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:

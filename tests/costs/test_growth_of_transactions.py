@@ -1,9 +1,13 @@
 """The bytes that a transaction writes grow with its calls, in its records and in its promises."""
 
+import asyncio
+import gc
+
 import pytest
 
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence.calls import Call
 from actorkit.testing import ActorSystems
 from tests.costs.counting import stored_bytes
 from tests.transactions.bank import TooLittle, Wallet
@@ -44,3 +48,12 @@ def test_an_entity_costs_about_as_much_among_64_as_among_4(is_rejected):
     record_of_64, promise_of_64 = bytes_per_entity(64, is_rejected=is_rejected)
     assert record_of_64 <= 1.3 * record_of_4
     assert promise_of_64 <= 1.3 * promise_of_4
+
+
+@pytest.mark.pure
+async def test_the_hops_of_a_finished_transaction_are_freed(actor_system):
+    system = await actor_system(Wallet)
+    await atomically(*(system.get(Wallet, f"freed-{number}").note("x") for number in range(64)))
+    await asyncio.sleep(0.1)
+    gc.collect()
+    assert [each.pid for each in gc.get_objects() if type(each) is Call and each.pid.id.startswith("freed-")] == []
