@@ -333,7 +333,7 @@ async def assemble(
     )
 
     # Retention subscribes before any part registers an entity type.
-    retention = Retention(region, region.services, run_sweeper=RunSweeper, read_run=read_run)
+    retention = Retention(region, region.services, run_sweeper=RunSweeper, read_run=read_run, erase=read_model.erase)
     region.subscribe(registered=retention.add)
     shutdown.add(Stage.RETENTION, retention.close)
 
@@ -374,6 +374,7 @@ async def assemble(
     shutdown.add(Stage.READ_MODEL, presences.close)
     shutdown.add(Stage.READ_MODEL, read_model.stop)
     shutdown.add(Stage.MEMBERSHIP, cluster.stop)
+    shutdown.add(Stage.WRITERS, read_model.store_checkpoints)
 
     # 6. Start the background work.
     event_feeds = EventFeeds(region, store, remoting, settings.sharding)

@@ -31,6 +31,8 @@ Recovery:
 - ``missing``: the values that cannot be computed or decoded.
 - ``audit``: reports a view that holds values which this node would not compute.
 - ``journal_reader``: replays entities to compute their published values.
+- ``checkpoint_writer`` and ``checkpoint_loader``: store each shard's values, and load them in a cold start.
+  ``checkpoint_rows`` has their stored form, and ``checkpoint_audit`` compares them with the events.
 
 Presence, whose entries are never stored:
 

@@ -166,6 +166,10 @@ class Catalog:
         """Whether some shard is being read again, because its partition may have lost commits."""
         return any(shard.doubted for shard in self._shards)
 
+    def generation(self, shard: int) -> int:
+        """Return the generation of the partition from which the shard's values come, or 0 for the home partition."""
+        return self._shards[shard].generation
+
     def is_doubted(self, shard: int) -> bool:
         """Return whether the views may show values that the shard's partition has lost."""
         return bool(self._shards[shard].doubted)

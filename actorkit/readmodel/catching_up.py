@@ -7,6 +7,7 @@ which it is complete. Acquiring the shard fences the former owner, and gives the
 tenure. The new owner reads the log between the two positions, and replays the entities whose last event its views do
 not show. If it knows no position, it replays every entity of the shard that is not deleted. Commands run meanwhile, and
 their values are replicated at once. A replayed value cannot overwrite a newer one, because the higher version wins.
+A checkpoint spares such a *fill* the entities that have not changed since it was stored; see ``checkpoint_loader``.
 
 **For a view that the owner lacks.** The same steps bring such a view up to the end of another node's shard.
 
@@ -24,7 +25,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, Literal
@@ -114,6 +115,8 @@ class CatchingUp:
         }
         self._working: defaultdict[_Work, list[asyncio.Task[None]]] = defaultdict(list)
         self._tasks_max: dict[_Work, int] = {"alone": alone_max, "from the archive": _FROM_ARCHIVE_AT_ONCE}
+        self.restore: Callable[[Mapping[int, Goal]], Awaitable[None]] | None = None
+        """Runs before a fill, and may remove types from the goals' ``unknown``."""
         self.entities_read = 0
         """The number of entities that were replayed since there was last nothing to read."""
         self.entities_filled = 0
@@ -135,6 +138,10 @@ class CatchingUp:
     def is_reading(self, shard: int) -> bool:
         """Return whether the shard, or one of its entities, remains to be read."""
         return shard in self._goals or shard in self._unread_counts
+
+    def pursues(self, shard: int, goal: Goal) -> bool:
+        """Return whether the goal is neither reached nor abandoned."""
+        return self._goals.get(shard) is goal
 
     def read_shard(self, shard: int, goal: Goal) -> None:
         """Start reading a shard. An earlier goal of the shard is abandoned."""
@@ -287,6 +294,8 @@ class CatchingUp:
             else:
                 await self._pause_after(began_s)
 
+        if self.restore is not None:
+            await self.restore(goals)
         listed = 0
         for type in sorted({type for goal in goals.values() for type in goal.unknown}):
             listed += await self._reader.scan(type, is_wanted, read)

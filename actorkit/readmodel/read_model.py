@@ -34,6 +34,10 @@ from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.audit import ViewAudit
 from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
+from actorkit.readmodel.checkpoint_audit import CheckpointAudit
+from actorkit.readmodel.checkpoint_loader import CheckpointLoader
+from actorkit.readmodel.checkpoint_rows import CheckpointRows
+from actorkit.readmodel.checkpoint_writer import CheckpointWriter
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.followed_states import FollowedStates
 from actorkit.readmodel.following import Following
@@ -87,6 +91,7 @@ class ReadModel:
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
         """The component that exchanges published values with other nodes. ``replicate`` creates it."""
+        self._checkpoints: CheckpointWriter
         self._ownership: OwnedShards
         self._following: list[Following] = []
         self._tasks = read_model_tasks("following", fatal)
@@ -186,7 +191,64 @@ class ReadModel:
             self._tasks.begin_endless(following.run())
         if self._types:
             self._tasks.begin_endless(self.audit.run(self.counters))
+        self._start_checkpoints()
         self._started = True
+
+    def _start_checkpoints(self) -> None:
+        store = self._store
+        catalog = self.replicator.catalog
+        rows = CheckpointRows(store, self._clock)
+        # If retention removes a stream with its deletion, the log cannot show that a stored value is outdated.
+        types = [each for each in self._types.values() if each.cls.__keep__ is None or each.cls.__keeps_deletion__]
+        views = tuple(sorted(self.tables.prefix(each.name, view) for each in types for view in each.published))
+        self._checkpoints = CheckpointWriter(
+            store,
+            rows,
+            self.replicator,
+            views=views,
+            skipped=self._missing.skipped,
+            findings=self.audit.findings,
+            strain=self._strain,
+            clock=self._clock,
+        )
+        if not views:
+            return
+        for partition, catching_up in enumerate(self._catching_up.all):
+            reader = self._readers.all[partition]
+            audit = CheckpointAudit(
+                store,
+                rows,
+                self.tables,
+                catalog,
+                partition=partition,
+                reader=partial(reader.for_views, followed=FollowedStates(self._clock.lease_s)),
+                audit=self.audit,
+                skip=self._missing.skip,
+                strain=self._strain,
+            )
+            loader = CheckpointLoader(
+                rows,
+                catalog,
+                catching_up,
+                reader,
+                audit,
+                views=views,
+                owned=self._owned,
+                show=self._publish_encoded,
+                strain=self._strain,
+            )
+            catching_up.restore = loader.restore
+            shards = range(partition, store.shards, self._catching_up.count)
+            self._tasks.begin_endless(self._checkpoints.run(shards), "actorkit.readmodel.checkpoints")
+            self._tasks.begin_endless(audit.run(), "actorkit.readmodel.checkpoint-audit")
+
+    async def store_checkpoints(self) -> None:
+        """Store the values that no other node has taken over. Call it after ``stop``."""
+        await self._checkpoints.finish()
+
+    async def erase(self, stream: str, sequence: int) -> None:
+        """Remove an entity's values from the checkpoints. ``sequence`` is that of its deletion."""
+        await self._checkpoints.erase(stream, sequence)
 
     async def stop(self) -> None:
         await self._tasks.close()
@@ -390,6 +452,11 @@ class ReadModel:
         else:
             self.audit.compare(shard, table, id, value_version, shown)
 
+    def _publish_encoded(self, shard: int, values: Mapping[str, bytes]) -> None:
+        for key, data in values.items():
+            self.replicator.published(shard, key, data)
+        self._take(values)
+
     def _take(self, values: Mapping[str, bytes]) -> None:
         for key in self.tables.take(values):
             self._missing.not_decoded(key, values[key])
@@ -432,6 +499,7 @@ class ReadModel:
         """
         self._follow_generation()
         self.replicator.taken_over(shard, epoch)
+        self._checkpoints.taken_over(shard)
         self._owned[shard] = epoch
         self._awaiting_copy.add(shard)
         until_s = self._loop.time() + self._settings.adoption_wait_s

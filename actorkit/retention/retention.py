@@ -61,9 +61,19 @@ class Retention:
     """Periodically removes expired runs and records from the journal, for each entity type that is in use."""
 
     def __init__(
-        self, region: Region, services: EntityServices, *, run_sweeper: type[HistorySweeper], read_run: ReadRun
+        self,
+        region: Region,
+        services: EntityServices,
+        *,
+        run_sweeper: type[HistorySweeper],
+        read_run: ReadRun,
+        erase: Callable[[str, int], Awaitable[None]],
     ) -> None:
-        """``run_sweeper`` takes the place of ``HistorySweeper`` for the entity types of runs."""
+        """``run_sweeper`` takes the place of ``HistorySweeper`` for the entity types of runs.
+
+        ``erase(stream, sequence)`` removes the other stored copies of an entity that this event has deleted.
+        """
+        self._erase = erase
         self._region = region
         self._services = services
         self._run_sweeper = run_sweeper
@@ -90,7 +100,7 @@ class Retention:
         history_sweeper = self._run_sweeper if entity_type.cls.__is_run__ else HistorySweeper
 
         def sweepers(partition: int) -> list[_Sweeper]:
-            job = _Job(entity_type, partition, self._region, self._services, removing, self._read_run)
+            job = _Job(entity_type, partition, self._region, self._services, removing, self._read_run, self._erase)
             leftovers = _LeftoverSweeper(job, self._expiring)
             if keep is None:
                 return [leftovers]
@@ -142,6 +152,7 @@ class _Job(NamedTuple):
     services: EntityServices
     removing: Removals
     read_run: ReadRun
+    erase: Callable[[str, int], Awaitable[None]]
 
 
 class _Sweeper(ABC):
@@ -256,6 +267,7 @@ class HistorySweeper(_Sweeper):
     def __init__(self, job: _Job, keep: timedelta) -> None:
         super().__init__(job)
         self._keeps_deletion = job.entity_type.cls.__keeps_deletion__
+        self._erase = job.erase
         self._keep = keep
         self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
         self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
@@ -285,8 +297,13 @@ class HistorySweeper(_Sweeper):
 
         ``starts`` maps each entity's stream to the sequence number of that event.
         """
+        erased: set[str] = set()
 
         async def plan(stream: str) -> Removal | None:
+            # The copies go first. Once the records are gone, no sweep returns to this entity.
+            if self._keeps_deletion and stream not in erased:
+                await self._erase(stream, starts[stream])
+                erased.add(stream)
             shard = self._region.shard_of(stream)
             return await trimmer.next_removal(
                 shard.number, shard.epoch, stream, starts[stream], keeps_deletion=self._keeps_deletion
