@@ -82,10 +82,10 @@ class CheckpointWriter:
                         await asyncio.sleep(_PAUSE_S)
 
     async def finish(self) -> None:
-        """Store the changes of the shards that no other node has taken. Call it after the node has left."""
+        """Store the last changes, unless another node still owns shards. Call it after the node has left."""
         if not self._views or not self._has_long_history():
             return
-        shards = [shard for shard in range(self._store.shards) if self._is_written_here(shard)]
+        shards = range(self._store.shards)
         with suppress(JournalFailed), self._rows.tolerating_errors():
             async with asyncio.timeout(_STOP_MAX_S):
                 await self._record_findings()
@@ -93,12 +93,15 @@ class CheckpointWriter:
 
     async def _finish_partition(self, shards: list[int]) -> None:
         with suppress(JournalFailed), self._rows.tolerating_errors():
-            left = iter(await self._store.status(shards))
+            statuses = await self._store.status(shards)
+            if any(status.owner for status in statuses):
+                return
+            left = iter(statuses)
             await asyncio.gather(*(self._finish_shards(left) for _ in range(_AT_ONCE_IN_STOP)))
 
     async def _finish_shards(self, left: Iterator[ShardStatus]) -> None:
         for status in left:
-            if status.owner or not self._rows.are_worthwhile(status.head * self._store.shards):
+            if not self._rows.are_worthwhile(status.head * self._store.shards):
                 continue
             with suppress(JournalFailed), self._rows.tolerating_errors():
                 stored = await self._header(status.shard)
@@ -147,9 +150,6 @@ class CheckpointWriter:
             self._stored[shard] = checkpoint
         return self._stored[shard]
 
-    def _is_written_here(self, shard: int) -> bool:
-        return self._catalog.written_here(shard) is not None and self._catalog.is_complete(shard)
-
     def _is_due(self, shard: int, stored: Checkpoint | None) -> bool:
         position = self._catalog.position(shard) or 0
         if stored is None:
@@ -164,7 +164,7 @@ class CheckpointWriter:
     async def _write(self, shard: int) -> None:
         position = self._catalog.position(shard)
         generations = self._replicator.generation, self._catalog.generation(shard)
-        if position is None or not self._is_written_here(shard) or generations != self._rows.generations(shard):
+        if position is None or not self._catalog.is_complete(shard) or generations != self._rows.generations(shard):
             return
         header = Checkpoint(generations, position, self._clock.wall_us(), self._views)
         entries = dict(self._catalog.replica(shard).entries)

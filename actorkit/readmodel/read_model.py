@@ -243,7 +243,7 @@ class ReadModel:
             self._tasks.begin_endless(audit.run(), "actorkit.readmodel.checkpoint-audit")
 
     async def store_checkpoints(self) -> None:
-        """Store the values that no other node has taken over. Call it after ``stop``."""
+        """Store the views if this node is the last to leave. Call it after ``stop``."""
         await self._checkpoints.finish()
 
     async def erase(self, stream: str, sequence: int) -> None:

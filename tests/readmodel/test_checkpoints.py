@@ -13,6 +13,7 @@ from actorkit.readmodel import checkpoint_audit, checkpoint_rows, checkpoint_wri
 from actorkit.readmodel.checkpoint_rows import CheckpointRows
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.testing import SimulatedClusters
+from tests.partitions.lost_writes import lose_writes
 from tests.readmodel.rooms import (
     IDS,
     KEEP,
@@ -44,8 +45,8 @@ def small_and_often():
         yield
 
 
-async def hotel(simulated_cluster, nodes=1):
-    cluster = await simulated_cluster(Room, nodes=nodes, shards=4)
+async def hotel(simulated_cluster, nodes=1, partitions=1):
+    cluster = await simulated_cluster(Room, nodes=nodes, shards=4, partitions=partitions)
     await settled(cluster)
     await run(cluster, lambda system: book(system, IDS))
     await asyncio.sleep(ROUND_S)
@@ -97,9 +98,35 @@ async def test_only_enough_change_causes_a_write(simulated_cluster):
         await asyncio.sleep(2 * ROUND_S)
         assert writes.call_count == 0
 
-        await cluster.get(Room, "r1").book(20)
+        await run(cluster, lambda system: book(system, ["r1"], 20))
         await asyncio.sleep(2 * ROUND_S)
         assert [call.args[1] for call in writes.call_args_list] == [shard_of("room/r1", 4)]
+
+
+async def test_nodes_that_stop_together_store_their_last_changes(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(checkpoint_writer, "_INTERVAL_S", 1_000)
+    cluster = await hotel(simulated_cluster, nodes=3)
+    await asyncio.gather(*(stop(cluster, node.name) for node in running(cluster)))
+    await start(cluster, "node-1")
+    assert await run(cluster, stored_streams) == {f"room/{id}" for id in IDS}
+
+
+@pytest.mark.parametrize("partition", [0, 1])
+async def test_a_fail_over_voids_the_checkpoints_and_new_ones_follow(simulated_cluster, partition):
+    cluster = await hotel(simulated_cluster, partitions=2)
+    cluster.allow_errors("partition.unavailable")
+    server = cluster.world.stores[partition]
+    kept = server.disk.length
+    await run(cluster, lambda system: book(system, IDS))
+    await asyncio.sleep(ROUND_S)
+    lose_writes(server, kept)
+    expected = dict.fromkeys(IDS, 2) | {id: 1 for id in IDS if shard_of(f"room/{id}", 4) % 2 == partition}
+    await every(lambda: booked(cluster.node("node-1").system) == expected)
+
+    await asyncio.sleep(2 * ROUND_S)
+    with patch.object(checkpoint_audit, "_SAMPLE", 0):
+        assert await kill_and_start(cluster) == 0
+    assert await run(cluster, booked) == expected
 
 
 async def test_a_small_change_is_written_once_the_checkpoint_is_old(simulated_cluster, monkeypatch):

@@ -8,12 +8,18 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
+from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
 from actorkit.readmodel import checkpoint_rows
 from tests.readmodel.rooms import IDS, SAMPLE_MAX, book, booked, started
 from tests.support.partitions import journal_in_schemas
 
 ALL = dict.fromkeys(IDS, 1)
+
+
+class LastWeek(SystemClock):
+    def wall_us(self):
+        return SystemClock().wall_us() - 7 * 86_400_000_000
 
 
 @pytest.fixture
@@ -25,7 +31,7 @@ def file(tmp_path):
 async def url(file, monkeypatch):
     """A journal with checkpoints at the ends of its logs."""
     url = f"sqlite:///{file}"
-    async with started(url, shards=4) as (system, _):
+    async with started(url, shards=4, clock=LastWeek()) as (system, _):
         await book(system, IDS)
     monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
     assert await replays_of_start(url) == len(IDS)
@@ -118,7 +124,7 @@ async def test_a_copy_has_no_checkpoints_and_an_operator_can_drop_them(url, tmp_
 @pytest.mark.thorough
 @pytest.mark.parametrize("extra", [0, 5])
 async def test_the_sample_reaches_archived_entities(url, tmp_path, monkeypatch, extra):
-    await tool("archive", url, "--to", tmp_path / "cold", "--older-than", "0s")
+    await tool("archive", url, "--to", tmp_path / "cold", "--older-than", "2d")
     monkeypatch.setenv("EXTRA_ALL", str(extra))
     async with started(url) as (system, replayed):
         assert booked(system) == dict.fromkeys(IDS, 1 + extra)

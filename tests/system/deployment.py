@@ -27,7 +27,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
-from actorkit.readmodel import Hold
+from actorkit.readmodel import Hold, checkpoint_audit, checkpoint_rows, checkpoint_writer
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
@@ -117,6 +117,7 @@ class Deployment:
     """With a server, the journal and the tables start on PostgreSQL."""
 
     def __init__(self, directory: Path, server: PostgresServer | None, partitions: int) -> None:
+        self._patches = pytest.MonkeyPatch()
         self.directory = directory
         self.clock = SkippingClock()
         self.outside = Outside()
@@ -174,6 +175,10 @@ class Deployment:
         self._turn += 1
 
     async def open(self) -> None:
+        # This journal is too small and too short-lived to get view checkpoints by itself.
+        self._patches.setattr(checkpoint_rows, "RECORDS_MIN", 1)
+        self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
+        self._patches.setattr(checkpoint_audit, "_WAIT_S", 0.1)
         await self.vault.start()
         async with self.books.begin() as db:
             await db.exec_driver_sql("CREATE TABLE bills (repair TEXT)")
@@ -182,6 +187,7 @@ class Deployment:
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:
+            stack.callback(self._patches.undo)
             stack.push_async_callback(self.books.dispose)
             stack.push_async_callback(self.vault.stop)
             for node in self.nodes:
