@@ -249,10 +249,10 @@ def test_views_equal_a_model_through_any_restarts(steps):
         program = Room
         for step, id in [*steps, ("kill", "")]:
             if step == "book":
-                await run(cluster, lambda system, id=id, program=program: book(system, [id], 9, program))
+                await run(cluster, lambda system, room=id, program=program: book(system, [room], 9, program))
                 model[id] = model.get(id, 0) + 9
             elif step == "close":
-                await run(cluster, lambda system, id=id, program=program: system.get(program, id).close())
+                await run(cluster, lambda system, room=id, program=program: system.get(program, room).close())
                 model.pop(id, None)
             elif step == "wait":
                 await asyncio.sleep(ROUND_S)
