@@ -1,0 +1,191 @@
+"""The shop's workload on three simulated nodes, and the mutations of the service that it must notice.
+
+Requests go through the service's own aiohttp application, without sockets.
+"""
+
+import asyncio
+import json
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from functools import cache, partial
+from types import SimpleNamespace
+from unittest.mock import Mock, patch
+
+from aiohttp import StreamReader
+from aiohttp.test_utils import make_mocked_request
+from msgspec.structs import replace
+
+from actorkit import ActorSystem, Rejected, SystemSettings, atomically
+from actorkit.errors import CallError
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.testing import SimulatedClusters
+from actorkit.testing.checkers import read_contents
+from actorkit.testing.simulation import stream
+from examples.capacity_service import changes, domain
+from examples.capacity_service.entity import Pool
+from examples.capacity_service.http import routes
+from examples.capacity_service.http.routes import Calls, Stage, application
+from tests.capacity_service.shop import Answer, Shop
+
+_SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=20))
+_VIEWS_WITHIN_S = 5
+
+
+def run_shop(seed, *, has_faults, seconds=6.0):
+    """Return the shop and the findings. Without faults, no request may fail, and holds must be freed on time."""
+    clusters = SimulatedClusters(seed)
+
+    async def story():
+        cluster = await clusters(Pool, nodes=3, settings=_SETTINGS, swarm_s=seconds * has_faults)
+        shop = Shop(_Balancer(cluster, seed).send, seed)
+        await shop.create_pools()
+        async with shop.busy():
+            await asyncio.sleep(seconds)
+        await cluster.heal()
+        if has_faults:
+            # A clock that has jumped ahead may have set an expiry hours from now.
+            latest_us = max(node.clock.wall_us() for node in cluster.world.nodes)
+            for node in cluster.world.nodes:
+                node.clock.jump(12 * 3600 + (latest_us - node.clock.wall_us()) / 1e6)
+        await shop.take_stock(within_s=3 + 60 * has_faults)
+        await asyncio.sleep(_VIEWS_WITHIN_S)
+        await shop.read_last_availability()
+        return shop, await read_contents(cluster.world.stored)
+
+    with (
+        # Simulated nodes have no labels, so each would take the others for an older release.
+        patch.object(Calls, "check_upgraded", lambda _: None),
+        # The routes read real clocks for a metric and for ``as_of``, neither of which is checked here.
+        patch.object(routes, "time", SimpleNamespace(perf_counter=lambda: 0.0)),
+        patch.object(routes, "datetime", SimpleNamespace(now=partial(datetime.fromtimestamp, 0))),
+        patch.object(routes, "_duration_of", lambda *_: SimpleNamespace(observe=lambda _: None)),
+    ):
+        shop, contents = clusters.run(story())
+    if has_faults:
+        return shop, shop.findings(contents)
+    return shop, shop.findings(contents, freed_within_s=1) + [f"[failed] {each}" for each in shop.failures]
+
+
+class _Balancer:
+    def __init__(self, cluster, seed):
+        self._cluster = cluster
+        self._random = stream(seed, "balancer")
+        self._application = cache(partial(application, deadline_s=5, tokens=None, stage=lambda: Stage.RUNNING))
+        transport = Mock(is_closing=lambda: False, get_extra_info=lambda *_: None)
+        self._connection = {
+            "transport": transport,
+            "protocol": Mock(transport=transport),
+            "writer": Mock(),
+            "loop": Mock(),
+        }
+
+    async def send(self, path, body, key):
+        node = self._random.choice(self._cluster.world.nodes)
+        try:
+            return await self._cluster.on(node.name, partial(self._handle, path, body, key))
+        except CallError as error:
+            return Answer(0, str(error))
+
+    async def _handle(self, path, body, key, system):
+        headers = {"Host": "localhost", "Content-Type": "application/json"}
+        if key is not None:
+            headers["Idempotency-Key"] = key
+        payload = StreamReader(self._connection["protocol"], 1 << 16, loop=asyncio.get_running_loop())
+        method = "GET"
+        if body is not None:
+            method = "POST"
+            payload.feed_data(json.dumps(body).encode())
+        payload.feed_eof()
+        app = self._application(system)
+        request = make_mocked_request(method, path, headers, app=app, payload=payload, **self._connection)
+        match = await app.router.resolve(request)
+        request.match_info.update(match)
+        request.match_info.route.resource = match.route.resource
+        [middleware] = app.middlewares
+        response = await middleware(request, match.handler)
+        return Answer(response.status, json.loads(response.body))
+
+
+# ----------------------------------------------------------------------------------------------------------- mutations
+
+
+def _wrapping(owner, name, wrapper):
+    """Return a function that patches ``name`` with ``wrapper``, whose first argument is the original."""
+
+    def mutate():
+        original = getattr(owner, name)
+        return patch.object(owner, name, lambda *args, **options: wrapper(original, *args, **options))
+
+    return mutate
+
+
+def _reminding_late(seconds):
+    late = timedelta(seconds=seconds)
+    return _wrapping(Pool, "remind", lambda remind, *args, at: remind(*args, at=at + late))
+
+
+@contextmanager
+def _expiring_confirmed():
+    def expire(state, part, *, now_us, forget_before_us):
+        held = state.reservations[part].held
+        if not held:
+            return None
+        return domain.Expired(part, held, now_us, forget_before_us)
+
+    with patch.object(Pool, "forget", lambda *_: None), patch.object(domain, "expire", expire):
+        yield
+
+
+@contextmanager
+def _trusting_the_reminder():
+    without_clock = _wrapping(domain, "_check_active", lambda check, state, known, _: check(state, known, None))
+    # The contract allows this delay.
+    with without_clock(), _reminding_late(0.5)():
+        yield
+
+
+async def _moving_in_steps(_original, _system, *calls, idempotency_key, **options):
+    if calls[-1].handler.name != "move_in":
+        return await atomically(*calls, idempotency_key=idempotency_key, **options)
+    replies = []
+    for index, call in enumerate(calls):
+        key = None
+        if call.handler.kind.writes:
+            key = f"{idempotency_key}/{index}"
+        try:
+            replies += await atomically(call, idempotency_key=key, **options)
+        except Rejected as rejection:
+            rejection.call_index = index
+            for unsent in calls[index + 1 :]:
+                unsent.close()
+            raise
+    return replies
+
+
+def _any_expiry(check, state, pool_id, part, quantity, terms, now):
+    check(state, pool_id, part, quantity, replace(terms, expires_at=state.reservations[part].expires_at), now)
+
+
+def _any_version(adjust, state, wanted, add_capacity, _, closed):
+    return adjust(state, wanted, add_capacity, None, closed)
+
+
+def _with_state(name, **members):
+    return _wrapping(domain, name, lambda decide, state, *args: decide(replace(state, **members), *args))
+
+
+MUTATIONS = {
+    "reminder": (_reminding_late(3600), "is still held"),
+    "prompt expiry": (_reminding_late(1.5), "s late"),
+    "full time": (_reminding_late(-0.5), "before its expiry time"),
+    "confirmation": (_expiring_confirmed, "which is no unconfirmed hold"),
+    "deadline": (_trusting_the_reminder, "after its expiry time"),
+    "room to grow": (_with_state("resize", reserved=0), "are reserved of a capacity"),
+    "closing": (_with_state("_check_room", closed=False), "in a closed pool"),
+    "version": (_wrapping(domain, "adjust", _any_version), "[model]"),
+    "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "[model]"),
+    "moved expiry": (_wrapping(domain, "check_terms", _any_expiry), "[model]"),
+    "key of a change": (_wrapping(changes, "_attempt_key", lambda *_: None), "[P3]"),
+    "cursor": (_wrapping(Calls, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
+}
+"""For each rule, a patch that breaks it, and a text in the finding."""

@@ -1,0 +1,34 @@
+"""Holds, changes and restocking follow the contract under faults, and the checks notice each mutation of them."""
+
+import pytest
+
+from tests.capacity_service.shop import OUTCOMES
+from tests.simulation.holds import MUTATIONS, run_shop
+from tests.support.tiers import slow_after
+
+pytestmark = pytest.mark.slow
+
+SEEDS_MAX = 10
+
+
+def test_without_faults_no_request_fails_and_each_hold_is_freed_within_a_second():
+    shop, findings = run_shop(1, has_faults=False, seconds=8)
+    assert not findings, "\n".join(findings)
+    assert not OUTCOMES - set(shop.did)
+
+
+@pytest.mark.verifies("P14", "P24")
+@pytest.mark.parametrize("offset", slow_after(0, range(200), long_after=3))
+def test_the_shop_follows_its_model_under_faults(offset, sim_seed):
+    _, findings = run_shop(sim_seed + offset, has_faults=True)
+    assert not findings, "\n".join(findings)
+
+
+@pytest.mark.pure
+@pytest.mark.verifies("P8")
+@pytest.mark.parametrize("name", slow_after(0, MUTATIONS, long_after=4))
+def test_without_a_rule_of_the_shop_its_violation_is_found(name, sim_seed):
+    mutate, text = MUTATIONS[name]
+    with mutate():
+        runs = (run_shop(seed, has_faults=False, seconds=2) for seed in range(sim_seed, sim_seed + SEEDS_MAX))
+        assert any(text in finding for _, findings in runs for finding in findings)
