@@ -103,6 +103,9 @@ class _Balancer:
         request.match_info.route.resource = match.route.resource
         [middleware] = app.middlewares
         response = await middleware(request, match.handler)
+        if response.status == 500 and self._cluster.world.did["refused_payloads"]:
+            # The simulated journal has rejected a write as invalid, so the request was not executed.
+            return Answer(503, None)
         return Answer(response.status, json.loads(response.body))
 
 
