@@ -18,6 +18,7 @@ import sqlalchemy as sa
 from actorkit import ActorSystem
 from actorkit.projection import Projections
 from examples.capacity_service.analytics import PoolStates, export
+from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.plots import answers, draw
@@ -126,3 +127,25 @@ def assert_page(found: dict[str, Any], expected: Recomputation, tmp_path: Path) 
         assert rows
         draw(title, columns, rows, tmp_path / picture)
         assert (tmp_path / picture).read_text().startswith("<?xml")
+
+
+async def test_each_version_of_a_pool_with_holds_has_its_row(tmp_path: Path) -> None:
+    journal = f"sqlite:///{tmp_path}/capacity.db"
+    async with ActorSystem(journal) as system:
+        pool = system.get(Pool, "p")
+        await pool.adjust(PoolChange(capacity=5), closed=True)
+        await pool.adjust(PoolChange(), add_capacity=4, closed=False)
+        await system.get(Pool, "q").change(PoolChange(capacity=7))
+        await pool.hold(2, "paid", 600)
+        await pool.resize("paid", 3)
+        await pool.confirm("paid")
+        await pool.hold(1, "abandoned", 600)
+        await pool.expire("abandoned")
+        await change_reservation(system, "p", "paid", to_pool_id="q")
+    async with Projections(journal, f"sqlite:///{tmp_path}/analytics.db", [PoolStates]) as projections:
+        await projections.caught_up(PoolStates)
+        assert await last_states(projections) == {"p": (9, 0), "q": (7, 3)}
+        states = projections.table(PoolStates)
+        rows = sa.select(states.c.reserved).where(states.c.pool == "p").order_by(states.c.version)
+        async with projections.engine.connect() as db:
+            assert list(await db.scalars(rows)) == [0, 0, 2, 3, 3, 4, 3, 0]

@@ -176,3 +176,20 @@ def test_the_query_says_the_same_as_the_body() -> None:
     query = {"region": "eu", "starts_before": "2026-01-01T00:00:00Z", "min_remaining": "2", "pool_ids": "a,b"}
     body = json.dumps({**query, "min_remaining": 2, "pool_ids": ["a", "b"], "labels": {"k": "x"}}).encode()
     assert parse_query({**query, "labels": '{"k":"x"}', "another": "?"}) == Body(AvailabilityRequest).decode(body)
+
+
+@pytest.mark.thorough
+async def test_a_stream_shows_a_pool_close_and_open_and_a_hold_expire(service: Client) -> None:
+    await service.pool("p", 5)
+    async with aiohttp.ClientSession() as session:
+        stream = await follow(session, service)
+        await stream.current()
+        await service.pool("p", 5, closed=True)
+        await stream.next()
+        assert stream.pools == {}
+        await service.pool("p", 5, closed=False)
+        await stream.next()
+        held = await service.reserve("p", 2, hold_s=1)
+        while stream.pools["p"]["version"] <= held.body["version"]:
+            assert await stream.next() is not None
+        assert stream.pools["p"]["remaining"] == 5

@@ -20,7 +20,7 @@ import actorkit
 from actorkit.cli.main import main
 from tests.capacity_service.service import serving, settings
 from tests.cli.processes import ACTORKIT, PROJECT, finished, started
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import released_file, unpack_release
 from tests.docs.pages import DOCS, RUN, follow
 
 pytestmark = pytest.mark.thorough
@@ -61,7 +61,15 @@ def test_the_testing_guide_passes_with_its_golden_file(tmp_path):
     (tmp_path / "golden").mkdir()
     shutil.copy(PROGRAMS / "pool.json", tmp_path / "golden")
     options = ["-q", "-p", "no:cacheprovider", "-p", "no:asyncio", "-p", "no:schemathesis", "--sim-seed=1"]
-    assert "10 passed" in python(tmp_path, "-m", "pytest", *options).stdout
+    golden = "test_pools_of_earlier_programs_are_read"
+    assert "9 passed" in python(tmp_path, "-m", "pytest", *options, "-k", f"not {golden}").stdout
+    # A golden test must fail when its entity gains an event. So it gets the last Pool with the guide's four events.
+    (tmp_path / "examples/capacity_service").mkdir(parents=True)
+    (tmp_path / "examples/__init__.py").touch()
+    for module in ("__init__", "answers", "domain", "entity", "ids"):
+        path = f"examples/capacity_service/{module}.py"
+        (tmp_path / path).write_text(released_file("0.4.0", path))
+    assert "1 passed" in python(tmp_path, "-m", "pytest", *options, "-k", golden).stdout
 
 
 @pytest.mark.slow

@@ -1,0 +1,106 @@
+"""``Pool`` without HTTP: its checks of arguments, and holds on virtual time."""
+
+import asyncio
+from datetime import datetime
+
+import pytest
+
+from actorkit.testing import given
+from examples.capacity_service.changes import change_reservation
+from examples.capacity_service.domain import (
+    Confirmed,
+    InsufficientCapacity,
+    InvalidChange,
+    PoolChange,
+    PoolCreated,
+    ReservationExpired,
+    ReservationNotFound,
+    Reserved,
+    Terms,
+)
+from examples.capacity_service.entity import Pool
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda pool: pool.reserve(0, None),
+        lambda pool: pool.reserve(-1, None),
+        lambda pool: pool.reserve(1_000_001, None),
+        lambda pool: pool.reserve(1, "~mine"),
+        lambda pool: pool.hold(1, None, 0),
+        lambda pool: pool.hold(1, None, 86_401),
+        lambda pool: pool.release("a", -1),
+        lambda pool: pool.resize("a", 0),
+        lambda pool: pool.move_in(Terms(-1, None)),
+        lambda pool: pool.change(PoolChange(capacity=-1)),
+        lambda pool: pool.change(PoolChange(region="")),
+        lambda pool: pool.change(PoolChange(labels={"a b": "c"})),
+        lambda pool: pool.change(PoolChange(ends_at=datetime.fromisoformat("2026-01-01T00:00"))),
+        lambda pool: pool.adjust(PoolChange(capacity=1), add_capacity=1),
+    ],
+)
+def test_a_pool_rejects_invalid_arguments(call):
+    given(Pool, PoolCreated(10), Reserved("a", 2)).when(call).rejects(InvalidChange)
+
+
+def test_the_clock_decides_while_the_reminder_is_late():
+    held = given(Pool, PoolCreated(10)).when(lambda pool: pool.hold(2, "a", 60))
+    confirmed = held.later(59.999).and_when(lambda pool: pool.confirm("a")).emits(Confirmed)
+    confirmed.later(1).and_when(lambda pool: pool.expire("a")).state(lambda state: state.reserved == 2)
+    late = held.later(60)
+    late.and_when(lambda pool: pool.confirm("a")).rejects(ReservationExpired)
+    late.and_when(lambda pool: pool.resize("a", 1)).rejects(ReservationExpired)
+    late.and_when(lambda pool: pool.move_out("a", None, Terms(2, None))).rejects(ReservationExpired)
+    late.and_when(lambda pool: pool.hold(2, "a", 60)).rejects(ReservationExpired)
+
+
+async def test_a_hold_expires_on_time_with_the_units_that_it_has_then(actor_system):
+    system = await actor_system(Pool)
+    source = system.get(Pool, "p")
+    target = system.get(Pool, "q")
+    await source.change(PoolChange(capacity=15))
+    await target.change(PoolChange(capacity=2))
+    for part in ("confirmed", "released", "reduced", "grown", "moved", "not-moved"):
+        await source.hold(2, part, 60)
+    await asyncio.sleep(30)
+    await source.resize("grown", 5)
+    await source.confirm("confirmed")
+    await source.release("released", None)
+    await source.release("reduced", 1)
+    await change_reservation(system, "p", "moved", to_pool_id="q")
+    with pytest.raises(InsufficientCapacity):
+        await change_reservation(system, "p", "not-moved", to_pool_id="q")
+    await source.adjust(PoolChange(), closed=True)
+    await asyncio.sleep(29)
+    assert (await source.describe()).reserved == 10
+    assert (await target.describe()).reserved == 2
+    await asyncio.sleep(2)
+    assert (await target.describe()).reserved == 0
+    last = await source.describe()
+    assert last.reserved == 2
+    assert (await source.reservation("released")).status == "released"
+    # Reminders and rejected moves take no event number, so tokens and the past agree with the pool's version.
+    assert (await system.state_at(Pool, "p", version=last.version)).state.version == last.version
+
+
+def test_an_expired_hold_is_forgotten_after_a_day():
+    held = given(Pool, PoolCreated(10)).when(lambda pool: pool.hold(2, "a", 60))
+    expired = held.later(60).and_when(lambda pool: pool.expire("a"))
+    for after_s, rejection in [(86_399, ReservationExpired), (86_401, ReservationNotFound)]:
+        later = expired.later(after_s).and_when(lambda pool: pool.reserve(1, "b"))
+        later.and_when(lambda pool: pool.confirm("a")).rejects(rejection)
+
+
+@pytest.mark.thorough
+async def test_the_token_of_a_closed_pool_outlives_its_entry_in_the_view(actor_system):
+    first = await actor_system(Pool)
+    second = await actor_system(Pool)
+    await first.get(Pool, "p").change(PoolChange(capacity=1))
+    closed = await first.get(Pool, "p").adjust(PoolChange(), closed=True)
+    for age_s in (0, 30, 600):
+        await asyncio.sleep(age_s)
+        for system in (first, second):
+            view = system.view(Pool.availability)
+            await view.wait_for("p", version=closed.version, deadline_s=2)
+            assert view.get("p") is None
