@@ -39,6 +39,7 @@ Feature: TypeAlias = Literal[
     "deletion",
     "packing",
     "partitions",
+    "release_0_5",
     "retention",
     "steering",
     "transactions",
@@ -47,7 +48,8 @@ Feature: TypeAlias = Literal[
 """A journal feature that an earlier release would misread.
 
 Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
-``compact_transactions``.
+``compact_transactions`` and ``release_0_5``. The latter has no data of its own: a program uses it to lock out its
+releases that ran on actorkit 0.4.0 or earlier.
 """
 
 

@@ -52,7 +52,7 @@ def pool(number: int) -> dict[str, Any]:
 async def _in_process(pools: int, requests: list[AvailabilityRequest], found: int) -> list[list[float]]:
     """The medians of each request's rounds, in seconds. The requests are interleaved."""
     async with ActorSystem("memory://", entities=[Pool]) as system:
-        calls = Calls(system, deadline_s=5.0)
+        calls = Calls(system)
         for first in range(0, pools, 500):
             numbers = range(first, min(first + 500, pools))
             await asyncio.gather(*(system.get(Pool, pool(n)["pool_id"]).change(_change(pool(n))) for n in numbers))

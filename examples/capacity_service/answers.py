@@ -66,7 +66,7 @@ class PoolDescription(Struct, frozen=True):
     labels: dict[str, str]
 
 
-class PoolView(Struct, frozen=True):
+class PoolView(Struct, frozen=True, gc=False):
     """A pool's entry in the read model, as availability queries return it."""
 
     pool_id: PoolId
@@ -136,11 +136,7 @@ class ReservationAnswer(Struct, frozen=True, gc=False):
 
 
 class ReservationState(Struct, frozen=True, gc=False):
-    """The reply of ``Pool.reservation``.
-
-    A node from before holds would drop ``expires_at``, and show a hold as permanent. It cannot read the status
-    ``unconfirmed``, so it fails instead.
-    """
+    """The reply of ``Pool.reservation``. Over HTTP, an unconfirmed hold has the status ``held``."""
 
     reservation_id: ReservationId
     pool_id: PoolId

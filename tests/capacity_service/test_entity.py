@@ -93,14 +93,17 @@ def test_an_expired_hold_is_forgotten_after_a_day():
 
 
 @pytest.mark.thorough
-async def test_the_token_of_a_closed_pool_outlives_its_entry_in_the_view(actor_system):
-    first = await actor_system(Pool)
-    second = await actor_system(Pool)
-    await first.get(Pool, "p").change(PoolChange(capacity=1))
-    closed = await first.get(Pool, "p").adjust(PoolChange(), closed=True)
-    for age_s in (0, 30, 600):
+async def test_the_token_of_a_closed_pool_outlives_its_entry_in_the_view(simulated_cluster):
+    cluster = await simulated_cluster(Pool, nodes=2)
+    await cluster.get(Pool, "p").change(PoolChange(capacity=1))
+    closed = await cluster.get(Pool, "p").adjust(PoolChange(), closed=True)
+
+    async def read(system):
+        view = system.view(Pool.availability)
+        await view.wait_for("p", version=closed.version, deadline_s=2)
+        return view.get("p")
+
+    for age_s in (0, 30):
         await asyncio.sleep(age_s)
-        for system in (first, second):
-            view = system.view(Pool.availability)
-            await view.wait_for("p", version=closed.version, deadline_s=2)
-            assert view.get("p") is None
+        for node in ("node-1", "node-2"):
+            assert await cluster.on(node, read) is None

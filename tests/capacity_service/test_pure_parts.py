@@ -321,12 +321,12 @@ def view(pool_id: str, remaining: int = 1, **attributes: Any) -> PoolView:
     return PoolView(pool_id, capacity=remaining, remaining=remaining, version=1, **{**defaults, **attributes})
 
 
-def found(wanted: Filter, *pools: PoolView, limit: int | None = None) -> tuple[list[str], bool]:
+def found(wanted: Filter, *pools: PoolView, limit: int = 1000) -> tuple[list[str], bool]:
     values: LwwMap[PoolView] = LwwMap(indexed=Pool.availability.indexed)
     for pool in pools:
         values.publish(pool.pool_id, 1, pool)
-    entries, truncated = View(values).find(ids=wanted.pool_ids, limit=limit, **wanted.question())
-    return list(entries), truncated
+    page = wanted.select(View(values)).page(limit=limit)
+    return list(page.entries), page.next is not None
 
 
 @pytest.mark.parametrize(
@@ -376,7 +376,7 @@ def test_a_question_about_300_pools_takes_well_below_a_millisecond() -> None:
 
     def once() -> float:
         started = time.perf_counter()
-        shown.find(limit=1000, **wanted.question())
+        wanted.select(shown).page(limit=1000)
         return time.perf_counter() - started
 
     # The best of many: what the machine does besides is not the question.

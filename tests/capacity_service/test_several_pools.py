@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from actorkit import ActorSystem
+from actorkit.readmodel import View
 from examples.capacity_service.checks.invariants import PoolFacts, check_all_or_nothing
 from examples.capacity_service.http import routes as http
 from examples.capacity_service.http.requests import ITEMS_MAX
@@ -134,8 +135,7 @@ async def test_the_largest_request_works_and_its_token_waits_for_the_whole_read_
     shown = await service.post("availability", {}, token=reply.token)
     assert [pool["remaining"] for pool in shown.body["pools"]] == [0] * ITEMS_MAX
 
-    monkeypatch.setattr(ActorSystem, "read_model_age_s", 3600.0)
-    monkeypatch.setattr(http, "READ_YOUR_WRITES_MAX_S", 0.01)
+    monkeypatch.setattr(View, "caught_up", AsyncMock(side_effect=TimeoutError("an owner is silent")))
     assert (await service.post("availability", {}, token=reply.token)).problem == "read-model-behind"
 
 

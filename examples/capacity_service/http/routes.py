@@ -66,20 +66,18 @@ from examples.capacity_service.http.tokens import (
     encode_token,
     encode_writes,
 )
+from examples.capacity_service.http.upgrade import Upgrade
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
 from examples.capacity_service.views import Filter, RecentAnswers
 
-__all__ = ["HOLDS_LABEL", "Calls", "Stage", "application"]
+__all__ = ["Calls", "Stage", "application"]
 
 T = TypeVar("T")
 A = TypeVar("A", ReserveAnswer, ReleaseAnswer, Confirmation)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 TOKEN_HEADER: Final = "X-Consistency-Token"  # noqa: S105 - a name
-HOLDS_LABEL: Final = "holds"
-"""The label of a node whose release can read the events of holds, changes and closed pools."""
 READ_YOUR_WRITES_MAX_S: Final = 2.0
-READ_MODEL_POLL_S: Final = 0.05
 BODY_MAX_BYTES: Final = 64 << 10
 REQUESTS_MAX: Final = 10_000
 """The most requests in progress. Each takes about 20 KiB."""
@@ -237,6 +235,7 @@ class Calls:
         self._system = system
         self._pool = lru_cache(maxsize=REFERENCES_MAX)(self._reference)
         self._recent = RecentAnswers()
+        self._upgrade = Upgrade(system)
 
     @cached_property
     def _view(self) -> View[PoolView]:
@@ -273,6 +272,8 @@ class Calls:
             change = pool.change.options(idempotency_key=key, deadline_s=request[_LEFT_S])
             return await _written(body.pool_id, change(body.change()))
         self.check_upgraded()
+        if body.closed is True:
+            await self._allow_newer_events(request)
         adjust = pool.adjust.options(idempotency_key=key, deadline_s=request[_LEFT_S])
         call = adjust(body.change(), or_none(body.add_capacity), or_none(body.if_version), or_none(body.closed))
         return await _written(body.pool_id, call)
@@ -280,17 +281,19 @@ class Calls:
     async def reserve(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RESERVE)
         request.match_info[_POOL_ID] = body.pool_id
-        call = self.reserve_call(body, key=_key(request, "reserve"), deadline_s=request[_LEFT_S])
+        key = _key(request, "reserve")
+        if body.hold_s is not UNSET:
+            await self._allow_newer_events(request)
+        call = self._reserve_call(body, key=key, deadline_s=request[_LEFT_S])
         return await _written(body.pool_id, call)
 
-    def reserve_call(
+    def _reserve_call(
         self, item: ReserveRequest, *, key: str | None = None, deadline_s: float | None = None
     ) -> Coroutine[Any, Any, ReserveAnswer]:
         """Return the call that makes a plain reservation or a hold."""
         pool = self._pool(item.pool_id)
         if item.hold_s is UNSET:
             return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments())
-        self.check_upgraded()
         return pool.hold.options(idempotency_key=key, deadline_s=deadline_s)(*item.arguments(), item.hold_s)
 
     async def reserve_each(self, request: web.Request) -> web.Response:
@@ -307,13 +310,15 @@ class Calls:
                 raise _too_many_requests()
             if further:
                 left_s = await self._system.admit(deadline_s=left_s, weight=further)
+            # Beside an old node, the batch refuses each hold alone.
+            if any(item.hold_s is not UNSET for item in items) and not self._upgrade.has_old_members():
+                left_s = await self._upgrade.lock_out_old_releases(left_s)
             answer = await batch.run(left_s)
         finally:
             traffic.in_progress -= further
         return _json(answer, {**batch.headers, TOKEN_HEADER: batch.token})
 
     async def confirm(self, request: web.Request) -> web.Response:
-        # This needs no check_upgraded: only a hold gets an event, and its customer must not lose it to an old node.
         pool_id, part = (await self._read(request, _CONFIRM)).split()
         request.match_info[_POOL_ID] = pool_id
         call = self._pool(pool_id).confirm.options(
@@ -330,7 +335,7 @@ class Calls:
         body = await self._read(request, _CHANGE)
         key = _key(request, "change")
         to_pool_id = or_none(body.to_pool_id) or body.pool_id
-        self.check_upgraded()
+        await self._allow_newer_events(request)
         try:
             changed = await change_reservation(
                 self._system,
@@ -361,9 +366,9 @@ class Calls:
         items = (await self._read(request, _RESERVE_ALL)).reservations
         key = _key(request, "reserve-all")
         if any(item.hold_s is not UNSET for item in items):
-            self.check_upgraded()  # Otherwise the calls of earlier items would be created and never awaited.
+            await self._allow_newer_events(request)
         transaction = self._system.atomically(
-            *(self.reserve_call(item) for item in items),
+            *(self._reserve_call(item) for item in items),
             idempotency_key=key,
             deadline_s=request[_LEFT_S],
         )
@@ -389,12 +394,11 @@ class Calls:
         return await _all_written(items, transaction, ConfirmAllAnswer.of)
 
     def check_upgraded(self) -> None:
-        """Raise ``Problem`` while a pool could move to a node that cannot read the newer events."""
-        own = self._system.node
-        for member in self._system.members:
-            if HOLDS_LABEL not in member.labels and member.owns and member.node != own:
-                detail = "A node of an older release is running. Send this request again after the deploy."
-                raise Problem(503, "unavailable", detail, retryable=True)
+        """Raise ``Problem`` while a node that lacks the newer commands is a member."""
+        self._upgrade.check()
+
+    async def _allow_newer_events(self, request: web.Request) -> None:
+        request[_LEFT_S] = await self._upgrade.lock_out_old_releases(request[_LEFT_S])
 
     async def _read(self, request: web.Request, body: Body[T]) -> T:
         # The usual header needs no parsing.
@@ -430,10 +434,8 @@ class Calls:
         for pool_id, version in writes:
             await self._view.wait_for(pool_id, version=version, deadline_s=left_s)
             left_s = max(0.0, READ_YOUR_WRITES_MAX_S - (time.monotonic() - begun_s))
-        while not writes and (waited_s := time.monotonic() - begun_s) < self._system.read_model_age_s:
-            if waited_s > READ_YOUR_WRITES_MAX_S:
-                raise TimeoutError(f"The read model has not caught up with all nodes within {waited_s:.0f} s.")
-            await asyncio.sleep(READ_MODEL_POLL_S)
+        if not writes:
+            await self._view.caught_up(deadline_s=left_s)
 
     def available(self, body: AvailabilityRequest) -> bytes:
         """Answer a query from the local view. Raises ``Problem`` if the view is not ready."""

@@ -1,6 +1,6 @@
-"""Availability as a stream of server-sent events: what there is, ``current``, and then what changes.
+"""Availability as a stream of server-sent events: the matching pools, ``current``, and then each change.
 
-See the WHATWG's HTML standard, "Server-sent events". A client that comes back goes on where it was.
+See the WHATWG's HTML standard, "Server-sent events". A client that reconnects resumes at its last event.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from examples.capacity_service.http.requests import parse_query
 __all__ = ["STREAMS", "changes", "end_streams"]
 
 STREAMS: Final[web.AppKey[set[Changes[PoolView]]]] = web.AppKey("streams")
-"""Those that are open."""
+"""The open streams."""
 STREAMS_MAX: Final = 200
 HEARTBEAT_S: Final = 15.0
-"""So that whoever is between sees that the connection lives, and a client that has gone is noticed."""
+"""Heartbeats keep proxies from closing the connection, and reveal a client that has gone."""
 STALLED_S: Final = 30.0
-"""How long a client may take nothing of what is sent."""
+"""A client that reads nothing for this long is disconnected."""
 AT_ONCE: Final = 100
-"""A slow client is sent so many, and then the newest of what has changed meanwhile."""
+"""The most events in one write. A slow client skips the values that become outdated meanwhile."""
 
 _HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 
 
 async def changes(request: web.Request, system: ActorSystem, headers: dict[str, str]) -> web.StreamResponse:
-    """Answers, with these additional headers, until one side has had enough."""
+    """Stream the changes, with these additional headers, until the client leaves or the node stops."""
     wanted = parse_query(request.query).filter()
     streams = request.app[STREAMS]
     if len(streams) >= STREAMS_MAX:
@@ -61,7 +61,7 @@ async def changes(request: web.Request, system: ActorSystem, headers: dict[str, 
 
 
 async def end_streams(app: web.Application) -> None:
-    """For ``on_shutdown``: their clients come back to another node."""
+    """Close all streams at shutdown. Their clients reconnect to another node."""
     streams = app[STREAMS]
     for stream in tuple(streams):
         stream.close()
@@ -88,7 +88,7 @@ async def _send(response: web.StreamResponse, found: Changes[PoolView], origin: 
 
 
 def _events(changed: list[Change[PoolView]], id: str = "") -> bytes:
-    """``id`` stands with the last one: who goes on after it must have had them all, since they have no order."""
+    """Encode the changes. Only the last has the ``id``, because a client can resume only after all of them."""
     ids = [""] * (len(changed) - 1) + [id]
     return b"".join(
         _event("gone", {"pool_id": change.id}, id) if change.entry is None else _event("pool", change.entry.value, id)

@@ -1,4 +1,4 @@
-"""A node as a process: its parts wired together, from the first signal to the last."""
+"""Starts the actor system and the HTTP server of a node, and stops them on a signal."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.deprecated import add_routes
-from examples.capacity_service.http.routes import HOLDS_LABEL, Stage, application
+from examples.capacity_service.http.routes import Stage, application
 from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.process.files import read_text
 from examples.capacity_service.process.settings import Address, NodeSettings
@@ -35,7 +35,7 @@ _LAST_REQUESTS_S = 0.2
 
 
 class CannotStart(Exception):
-    """Why a node cannot start, in one line."""
+    """The node cannot start. The message gives the reason in one line."""
 
 
 class Node:
@@ -47,7 +47,7 @@ class Node:
         self.settings = settings
         self.http_address = ""
         self.stage = Stage.STARTING
-        self._labels = {HOLDS_LABEL: "yes"}
+        self._labels: dict[str, str] = {}
         self.system = _system(settings, self._labels)
         self.leave_requested = asyncio.Event()
         """Set by a signal or by an operator. The caller of ``start`` then stops the node."""
@@ -59,7 +59,7 @@ class Node:
             stage=lambda: self.stage,
         )
         add_routes(app, self.system, operators=operators, leave=self.leave_requested.set)
-        # What is left after a request's deadline is a defect, and is cut off.
+        # A request that outlasts its deadline is a defect, so the shutdown cancels it.
         self._runner = web.AppRunner(
             app,
             access_log=None,
@@ -82,7 +82,7 @@ class Node:
         assert self._runner.server is not None
         self._listener.start(self._runner.server)
         self.http_address = str(Address(self._listener.host, self._listener.port))
-        # Others are told when the system starts; which port it is was not known when the system was made.
+        # The port is known only now. The system publishes its labels when it starts.
         self._labels["http"] = self.http_address
         try:
             await self.system.start()
@@ -93,12 +93,12 @@ class Node:
         self.stage = Stage.RUNNING
 
     async def stop(self) -> None:
-        """Leaves the cluster in order: each phase has a time limit, and only the next one takes anything away.
+        """Leave the cluster in four phases, each with a time limit.
 
-        1. Not ready any more, for ``leave_delay_s``: balancers look elsewhere. Everything is served.
-        2. The shards go to other nodes. Requests are served, those of shards that have gone by their new owners.
-        3. No new connections; the requests in progress end, and those that still come on connections that are open.
-        4. What is left is given up, the others are told good-bye, the journal is closed.
+        1. For ``leave_delay_s``, the node serves all requests but is not ready, so that balancers choose other nodes.
+        2. The node hands its shards to other nodes, and forwards requests to the new owners.
+        3. The node accepts no new connections, and finishes the requests on the open ones.
+        4. The node cancels any remaining work, leaves the cluster, and closes the journal.
         """
         _log.info("node.leaving", phase="handing over shards")
         await self.system.leave(after_s=self.settings.leave_delay_s)

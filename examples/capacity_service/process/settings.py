@@ -1,4 +1,4 @@
-"""The options of a node: where each may come from, and what it may be."""
+"""Reads and checks the options of a node, from the command line, the environment and a TOML file."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A node as it was asked for."""
+    """The options of one node."""
 
     name: str
     http: Address
@@ -51,19 +51,19 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     released_memory_s: float
     keys_max: int
     remoting: Address | None = None
-    """Where the other nodes connect; ``None``: a free port of the address by which it reaches the journal."""
+    """The address for other nodes. ``None`` takes a free port on the interface that reaches the journal."""
     advertise: Address | None = None
-    """Where the other nodes reach this one, if that is another address than ``remoting``."""
+    """The address at which other nodes reach this one, if it differs from ``remoting``."""
     operations: Address | None = None
-    """Where those who operate it ask; ``None``: nowhere."""
+    """The address of the operations port, or ``None`` for no such port."""
     operator_tokens: Path | None = None
     """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
-    """How long a node that leaves is not ready, and serves as before, until it begins to hand over."""
+    """A leaving node reports for this long that it is not ready, before it hands over its shards."""
 
 
 class Seconds(click.FloatRange):
-    """A duration. A range of click's has room for what is no number, since no comparison with that is true."""
+    """A duration. Unlike click's own range, it refuses NaN."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         seconds = super().convert(value, param, ctx)
