@@ -306,14 +306,14 @@ class PoolState(State):
         self.closed = False
 
     @applies(Reserved)
-    def granted(self, event: Reserved | Held) -> None:
+    def granted(self, event: Reserved) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
         self.reserved += event.quantity
         self.reservations[event.part] = Reservation(event.quantity, event.quantity, self.remaining, self.version)
 
     @applies(Released)
-    def freed(self, event: Released | Expired) -> None:
+    def freed(self, event: Released) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
         self.reserved -= event.quantity
@@ -324,7 +324,7 @@ class PoolState(State):
 
     @applies(Held)
     def held(self, event: Held) -> None:
-        self.granted(event)
+        self.granted(Reserved(event.part, event.quantity, event.forget_before_us))
         self.reservations[event.part].hold = Hold(event.expires_at)
 
     @applies(Confirmed)
@@ -334,7 +334,7 @@ class PoolState(State):
 
     @applies(Expired)
     def expired(self, event: Expired) -> None:
-        self.freed(event)
+        self.freed(Released(event.part, event.quantity, event.at_us, event.forget_before_us))
         self._end_hold(event.part, "expired")
 
     @applies(Resized)
