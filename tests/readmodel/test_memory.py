@@ -45,6 +45,8 @@ class Caching(Data):
 
 
 class CachingRecord(Record, frozen=True, dict=True):
+    notes: list[str] = msgspec.field(default_factory=list)  # Without a list, msgspec itself may untrack the record.
+
     @cached_property
     def cycle(self):
         return [self]
