@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import is_dataclass
 from gc import is_tracked
 from types import MemberDescriptorType
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -40,7 +40,7 @@ def untracked(container: T) -> T:
     return container
 
 
-def is_sealed(cls: Any) -> bool:
+def is_sealed(cls: type[object] | None) -> bool:
     """Return whether this is a record class with no code that could make a decoded instance refer to itself."""
     if not isinstance(cls, type) or hasattr(cls, "__post_init__"):
         return False

@@ -546,7 +546,7 @@ def _equality_index(field: IndexedField) -> _ByValue:
 
 def _term(field: IndexedField, value: Any) -> Any:
     """Convert a value for an equality index. Return ``None`` for NaN and for a value not of the field's type."""
-    kind: object = value.__class__
+    kind = value.__class__
     if (kind is str or kind is int) and kind in field.kinds:
         return value
     if not _has_field_type(field, value) or value != value:
@@ -584,7 +584,7 @@ def _as_declared(field: IndexedField, wanted: Any) -> Any:
 
 def _comparable(field: IndexedField, value: Any) -> Any:
     """Convert a field's value for sorting. Return ``None`` for NaN and for a value that is not of the field's type."""
-    kind: object = value.__class__
+    kind = value.__class__
     if kind in field.kinds:
         if kind is int or kind is str:
             return value

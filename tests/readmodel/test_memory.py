@@ -14,14 +14,15 @@ from hypothesis import strategies as st
 
 from actorkit import PersistentActor, by, by_each, by_range, by_window, published
 from actorkit._util import untracked
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.indexes import declared_indexes
 from actorkit.readmodel import after, before, index, lww_map, ordered
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.tables import ReadModelCounters, Tables
 from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
-from tests.readmodel.test_tables import tables_of
 
 pytestmark = pytest.mark.each_python
 
@@ -165,7 +166,8 @@ def test_batches_of_new_changed_damaged_and_removed_values_are_found_as_a_scan_f
     monkeypatch.setattr(ordered, "_NODE_MAX", 4)
     monkeypatch.setattr(index, "_UNSORTED_MAX", 8)
     rng = random.Random(sim_seed)
-    tables = tables_of(Hotel)
+    tables = Tables(ReadModelCounters())
+    tables.add(entity_type_of(Hotel))
     [table] = tables
     view = View(table.values)
     for sequence in range(1, 25):
