@@ -12,6 +12,7 @@ import selectors
 import sys
 import time
 from collections import Counter
+from collections.abc import Callable
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -98,6 +99,23 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         return self.turns.now_s
 
 
+class _TimedNetwork(Network):
+    """Measures the CPU time in which the joining node handles messages."""
+
+    joining_s = 0.0
+
+    def register(self, address: str, message_type: type[msgspec.Struct], receive: Callable[[Any, Any], None]) -> None:
+        def timed(sender: Any, message: Any) -> None:
+            began_s = time.process_time()
+            receive(sender, message)
+            self.joining_s += time.process_time() - began_s
+
+        if address == "joining":
+            super().register(address, message_type, timed)
+        else:
+            super().register(address, message_type, receive)
+
+
 async def _write(nodes: list[Node], ids: list[str], rate: int, versions: Counter[str]) -> float:
     """Publish a value for each id. Return the CPU time of all nodes, without that of computing the values."""
     each_step = max(1, round(rate * _STEP_S))
@@ -118,7 +136,7 @@ async def _write(nodes: list[Node], ids: list[str], rate: int, versions: Counter
     return time.process_time() - began_s
 
 
-async def _join(loop: _VirtualLoop, network: Network, nodes: list[Node], entities: int) -> dict[str, float]:
+async def _join(loop: _VirtualLoop, network: _TimedNetwork, nodes: list[Node], entities: int) -> dict[str, float]:
     owners = {shard: nodes[shard % len(nodes)].name for shard in range(DEFAULT_SHARDS)}
     nodes.append(Node(network, "joining", owners, ReadModelSettings()))
     await asyncio.sleep(0)
@@ -130,12 +148,13 @@ async def _join(loop: _VirtualLoop, network: Network, nodes: list[Node], entitie
         await asyncio.sleep(0.01)
     return {
         "a join, µs per entry": (time.process_time() - began_s) / entities * 1e6,
+        "of that, the new node": network.joining_s / entities * 1e6,
         "its longest turn, ms": loop.turns.longest_turn_s * 1e3,
     }
 
 
 async def _cpu(loop: _VirtualLoop, count: int, rate: int, entities: int) -> dict[str, float]:
-    network = Network()
+    network = _TimedNetwork()
     network.delay_s = 0.0005
     nodes = await nodes_of(network, count)
     await asyncio.sleep(1)

@@ -16,8 +16,10 @@ from actorkit.readmodel.documents import NOTHING, Update
 from actorkit.readmodel.flush_pace import FlushPace
 from actorkit.readmodel.messages import DigestRequest, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.tables import Tables
 from actorkit.readmodel.value_versions import value_version_of, versioned
-from tests.readmodel.shop import Item, now, on, running, stocked
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from tests.readmodel.shop import Item, now, on, running, shown, stocked
 from tests.readmodel.village import GENERATION, Village
 
 
@@ -246,3 +248,38 @@ async def test_a_busy_cluster_flushes_less_often_except_for_a_reader_with_a_toke
     assert await on(node, longest_wait_s(30, has_token=True)) < 0.012
     await asyncio.sleep(1)
     assert await on(node, longest_wait_s(1, has_token=False)) < 0.003
+
+
+@pytest.mark.thorough
+def test_writes_go_on_while_applying_values_takes_all_the_time_of_a_peer(monkeypatch):
+    settings = actorkit.SystemSettings(readmodel=ReadModelSettings(batch_bytes=500))
+    cpu = CpuSettings(turn_s=0.000_01, callback_s=0.000_01)
+    world = World(1, NodeSettings(entities=(Item,), system=settings, cpu=cpu), nodes=2)
+    ids = [f"i{number}" for number in range(200)]
+    take = Tables.take
+
+    def take_slowly(tables, values):
+        # Each node can apply 100 values a second, and its peer writes twice as many.
+        spend_cpu(0.01 * len(values))
+        return take(tables, values)
+
+    async def write(system):
+        calls = []
+        began_s = now()
+        for number, id in enumerate(ids * 8):
+            calls.append(asyncio.ensure_future(system.get(Item, id).stock(1)))
+            if now() < began_s + number / 400:
+                await asyncio.sleep(0.01)
+        await asyncio.gather(*calls)
+        return now() - began_s
+
+    async def main(world):
+        await asyncio.sleep(3)
+        monkeypatch.setattr(Tables, "take", take_slowly)
+        assert await on(world.nodes[0], write(world.nodes[0].system)) < 6
+        await asyncio.sleep(3)
+        for node in world.nodes:
+            assert shown(node) == dict.fromkeys(ids, 8)
+            assert node.system.read_model_age_s < 1
+
+    world.run(main)
