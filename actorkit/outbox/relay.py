@@ -25,6 +25,7 @@ Log events and task names call the relay the *courier*.
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -72,8 +73,13 @@ _PAGE_BYTES: Final = 1 << 15
 """A delivery of at least this size may be incomplete: the channel's next message may not have fitted in the read."""
 _IN_PROGRESS_MAX_BYTES: Final = 256 << 20
 """The relay stops reading the outbox when the deliveries in progress reach this total size."""
-_STARTS_PER_TURN: Final = 128
-"""The most deliveries that start in one iteration of the event loop. Their handlers run at once, and calls wait."""
+_SLICE_REMINDERS: Final = 128
+_SLICE_US: Final = 5_000
+"""One iteration of the event loop fires reminders for this long, or for a quarter of the time since the last slice.
+
+A busy node starts fewer calls while its iterations are long (see ``sharding.pace``). Without slices, many reminders
+that are due together would take all its time, and calls would be refused.
+"""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -119,7 +125,10 @@ class Relay:
         If there were any, the outbox is read again when the delivery ends.
         """
         self._starting: list[Due] = []
-        """The deliveries that will start in the next iterations of the event loop."""
+        """The deliveries of messages that will start in the next iteration of the event loop."""
+        self._unfired: OrderedDict[Key, Due] = OrderedDict()
+        """The deliveries of reminders that wait for a slice, oldest first."""
+        self._is_firing = False
         self._in_progress_bytes = 0
         self._during_read: dict[Key, Literal["taken", "changed"]] = {}
         """The ordered channels and reminders that changed while the relay was reading the outbox.
@@ -217,6 +226,9 @@ class Relay:
         for reminder in append.reminders:
             if (key := (append.stream, reminder.name, False)) in in_progress:
                 in_progress[key] += 1
+                if key in self._unfired:
+                    # The reminder was replaced or cancelled, so its command would only have to be undone.
+                    self._end_delivery(self._unfired.pop(key), may_have_more=True)
             elif reminder.at_us:
                 self._note_during_read(key, "changed")
                 due_us = min(due_us, reminder.at_us)
@@ -348,19 +360,39 @@ class Relay:
             return
         self._in_progress[key] = added_since
         self._in_progress_bytes += _size_bytes(due)
-        if not self._starting:
-            self._loop.call_soon(self._deliver_starting)
-        self._starting.append(due)
+        if due.lane:
+            if not self._starting:
+                self._loop.call_soon(self._deliver_starting)
+            self._starting.append(due)
+        else:
+            self._unfired[key] = due
+            self._fire_soon()
 
     def _deliver_starting(self) -> None:
-        if self._closed:
-            return
-        taken = self._starting[:_STARTS_PER_TURN]
-        del self._starting[:_STARTS_PER_TURN]
-        if self._starting:
-            self._loop.call_soon(self._deliver_starting)
-        for due in taken:
-            self._deliver(due)
+        taken, self._starting = self._starting, []
+        if not self._closed:
+            for due in taken:
+                self._deliver(due)
+
+    def _fire_soon(self) -> None:
+        if self._unfired and not self._is_firing and not self._closed:
+            self._is_firing = True
+            self._loop.call_soon(self._fire_slice, self._clock.wall_us())
+
+    def _fire_slice(self, waits_since_us: int) -> None:
+        """Deliver the oldest reminders. A jump of the clock changes only the length of one slice."""
+        now_us = self._clock.wall_us()
+        end_us = now_us + max(_SLICE_US, (now_us - waits_since_us) // 4)
+        try:
+            for _ in range(_SLICE_REMINDERS):
+                if self._closed or not self._unfired:
+                    break
+                self._deliver(self._unfired.popitem(last=False)[1])
+                if self._clock.wall_us() >= end_us:
+                    break
+        finally:
+            self._is_firing = False
+            self._fire_soon()
 
     def _deliver(self, due: Due) -> None:
         target = due.name if due.lane else due.stream

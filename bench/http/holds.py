@@ -203,11 +203,11 @@ async def expire_together(journal: str, holds: int, pools: int, prepare_s: float
 
 @click.command(context_settings={"show_default": True})
 @click.option("--against", type=click.Path(exists=True, resolve_path=True, path_type=Path), help="Another checkout.")
-@click.option("--rounds", type=click.IntRange(0), default=7, help="Rounds of the CPU comparison; 0 skips it.")
+@click.option("--rounds", type=click.IntRange(0), default=5, help="Rounds of the CPU comparison; 0 skips it.")
 @click.option("--pairs", type=click.IntRange(100), default=1_500, help="Pairs of requests in each round.")
 @click.option("--holds", type=click.IntRange(0, 900_000), default=100_000, help="Holds that expire; 0 skips that.")
 @click.option("--pools", type=click.IntRange(1), multiple=True, default=(1, POOLS), help="The pools of those holds.")
-@click.option("--prepare-s", type=click.FloatRange(3), default=40.0, help="The time for making those holds.")
+@click.option("--prepare-s", type=click.FloatRange(3), default=50.0, help="The time for making those holds.")
 @click.option("--rate", type=click.IntRange(1), default=500, help="The sale's requests per second.")
 def main(
     against: Path | None, rounds: int, pairs: int, holds: int, pools: tuple[int, ...], prepare_s: float, rate: int

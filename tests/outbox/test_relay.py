@@ -421,15 +421,42 @@ async def test_a_reminder_that_was_due_during_an_outage_fires_once_and_at_once(
 
 
 @pytest.mark.thorough
-async def test_many_due_reminders_leave_turns_of_the_loop_to_other_work(nodes: Nodes, journal: ScriptedJournal) -> None:
+@pytest.mark.parametrize(("handler_us", "per_turn_max"), [(0, 256), (1_000, 10)])
+async def test_many_due_reminders_leave_turns_of_the_loop_to_other_work(
+    nodes: Nodes, journal: ScriptedJournal, handler_us: int, per_turn_max: int
+) -> None:
     system = await nodes.start(journal)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
     fired_by_next_turn = {0}
     loop = asyncio.get_running_loop()
-    Parrot.listening = partial(loop.call_soon, lambda: fired_by_next_turn.add(len(Parrot.tried)))
+
+    def listen() -> None:
+        nodes.clock.wall_offset_us += handler_us
+        loop.call_soon(lambda: fired_by_next_turn.add(len(Parrot.tried)))
+
+    Parrot.listening = listen
     await spin_until(lambda: system.relay.delivered == 1_000)
     assert len(Parrot.tried) == 1_000
-    assert max(later - earlier for earlier, later in pairwise(sorted(fired_by_next_turn))) <= 256
+    assert max(later - earlier for earlier, later in pairwise(sorted(fired_by_next_turn))) <= per_turn_max
+
+
+@pytest.mark.thorough
+async def test_a_reminder_that_is_replaced_while_it_waits_behind_others_is_not_tried(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("actorkit.outbox.relay._SLICE_REMINDERS", 1)
+    system = await nodes.start(journal)
+    a = system.get(Parrot, "a")
+    await asyncio.gather(*(a.note(f"n{number}", 100) for number in range(200)))
+    await a.note("eat bread", 101)
+    has_fired = asyncio.Event()
+    Parrot.listening = has_fired.set
+    nodes.clock.wall_offset_us += 200_000_000
+    await has_fired.wait()
+    assert system.relay.under_way == 201
+    await a.note("eat cake", 1)
+    await spin_until(lambda: Parrot.tried[-1][1] == "eat cake")
+    assert [text for _, text, _ in Parrot.tried if text.startswith("eat")] == ["eat cake"]
 
 
 async def test_a_reminder_that_fails_is_tried_again_later(nodes: Nodes, journal: ScriptedJournal) -> None:

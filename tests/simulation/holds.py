@@ -53,8 +53,6 @@ def run_shop(seed, *, has_faults, seconds=6.0):
         return shop, await read_contents(cluster.world.stored)
 
     with (
-        # Simulated nodes have no labels, so each would take the others for an older release.
-        patch.object(Calls, "check_upgraded", lambda _: None),
         # The routes read real clocks for a metric and for ``as_of``, neither of which is checked here.
         patch.object(routes, "time", SimpleNamespace(perf_counter=lambda: 0.0)),
         patch.object(routes, "datetime", SimpleNamespace(now=partial(datetime.fromtimestamp, 0))),
