@@ -75,11 +75,13 @@ _IN_PROGRESS_MAX_BYTES: Final = 256 << 20
 """The relay stops reading the outbox when the deliveries in progress reach this total size."""
 _SLICE_REMINDERS: Final = 128
 _SLICE_US: Final = 5_000
-"""One iteration of the event loop fires reminders for this long, or for a quarter of the time since the last slice.
+"""One iteration of the event loop fires reminders for this long, or for a quarter of the time of its other work.
 
 A busy node starts fewer calls while its iterations are long (see ``sharding.pace``). Without slices, many reminders
 that are due together would take all its time, and calls would be refused.
 """
+_YIELD_S: Final = 0.025
+"""The pause after a full slice while calls wait for admission. Calls have deadlines, and reminders can be late."""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -391,8 +393,15 @@ class Relay:
                 if self._clock.wall_us() >= end_us:
                     break
         finally:
-            self._is_firing = False
-            self._fire_soon()
+            shedder = self._region.shedder
+            if self._unfired and (shedder.waiting_calls or shedder.waiting_requests):
+                self._loop.call_later(_YIELD_S, self._end_slice)
+            else:
+                self._end_slice()
+
+    def _end_slice(self) -> None:
+        self._is_firing = False
+        self._fire_soon()
 
     def _deliver(self, due: Due) -> None:
         target = due.name if due.lane else due.stream

@@ -459,6 +459,20 @@ async def test_a_reminder_that_is_replaced_while_it_waits_behind_others_is_not_t
     assert [text for _, text, _ in Parrot.tried if text.startswith("eat")] == ["eat cake"]
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("waiting", [0, 1])
+async def test_many_due_reminders_pause_only_while_requests_wait_and_all_fire(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch, waiting: int
+) -> None:
+    system = await nodes.start(journal)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
+    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", waiting)
+    await asyncio.sleep(2)
+    assert system.relay.delivered == 1_000
+    has_paused = Parrot.tried[-1][2] - Parrot.tried[0][2] > 0.1
+    assert has_paused == bool(waiting)
+
+
 async def test_a_reminder_that_fails_is_tried_again_later(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal)
     Parrot.deaf.add("a")
