@@ -15,7 +15,7 @@ from gc import is_tracked
 from types import MappingProxyType
 from typing import Any, Final, Generic, TypeVar
 
-from actorkit._util.untracked import is_sealed, untrack
+from actorkit._util.untracked import is_plain_record, untracked
 from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
@@ -58,7 +58,7 @@ class LwwMap(Generic[V]):
         self._entries: dict[str, Entry[V]] = {}
         self._value_versions: dict[str, int] = {}
         """The value versions that do not follow from an entry, such as those of deletions and of doubted entries."""
-        self._sealed_type = indexed.type if is_sealed(indexed.type) else None
+        self._plain_type = indexed.type if is_plain_record(indexed.type) else None
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
         """For each key, the callbacks registered with ``when``, each with the entity version that it waits for."""
         self._waiting_count = 0
@@ -104,10 +104,10 @@ class LwwMap(Generic[V]):
             entry = _new_tuple(Entry, (value, version))
             if len(self._entries) > _TRACKED_MAX:
                 if not is_tracked(value):
-                    untrack(entry)
-                elif type(value) is self._sealed_type:
-                    untrack(value)
-                    untrack(entry)
+                    untracked(entry)
+                elif type(value) is self._plain_type:
+                    untracked(value)
+                    untracked(entry)
         # A reload that finds the same entry is no change.
         is_reloaded = self._is_reloading or known == _DOUBTED
         if not is_reloaded or entry != before:

@@ -13,6 +13,8 @@ from itertools import chain, islice, repeat
 from operator import itemgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+import msgspec
+
 from actorkit._util.untracked import untracked
 
 _CHUNK_MAX: Final = 512
@@ -243,19 +245,21 @@ def _place_after(values: list[Any], keys: list[str], value: Any, key: str) -> in
     return at
 
 
-class _Leaf:
+class _Leaf(msgspec.Struct, gc=False, eq=False):
     """Some pairs, in two parallel lists. A tuple for each pair would take four times the memory."""
 
-    __slots__ = ("ascending", "keys", "least", "size", "values")
+    values: list[Any]
+    keys: list[str]
+    ascending: list[str] | None = None
+    """The keys in their own order, once a query has needed that."""
+    size: int = 0
+    least: str = ""
 
-    def __init__(self, values: list[Any], keys: list[str]) -> None:
-        self.values = values
-        self.keys = keys
+    def __post_init__(self) -> None:
         self._summarize()
 
     def _summarize(self) -> None:
-        self.ascending: list[str] | None = None
-        """The keys in their own order, once a query has needed that."""
+        self.ascending = None
         self.size = len(self.keys)
         self.least = min(self.keys, default="")
 
@@ -279,7 +283,7 @@ class _Leaf:
         values = _cut(self.values)
         keys = _cut(self.keys)
         self._summarize()
-        return (values[0], keys[0]), untracked(_Leaf(values, keys))
+        return (values[0], keys[0]), _Leaf(values, keys)
 
     def rank(self, value: Any, key: str | None = None, *, after_equal: bool) -> int:
         """Count the pairs below a value or a pair, and with ``after_equal`` also those that are equal to it."""

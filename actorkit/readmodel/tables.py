@@ -10,6 +10,7 @@ release ever decodes the other's values. Release 0.4.0 and earlier have no ident
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -122,13 +123,11 @@ class Tables:
         """
         if len(values) < _BATCH_MIN:
             return self._take(values)
-        for table in self:
-            table.values.indexes.begin_batch()
-        try:
-            return self._take(values)
-        finally:
+        with ExitStack() as batches:
             for table in self:
-                table.values.indexes.end_batch()
+                table.values.indexes.begin_batch()
+                batches.callback(table.values.indexes.end_batch)
+            return self._take(values)
 
     def _take(self, values: Mapping[str, bytes]) -> list[str]:
         """Every node runs this loop for every write in the cluster, so it avoids calls."""

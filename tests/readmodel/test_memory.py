@@ -6,6 +6,7 @@ import sys
 import weakref
 from dataclasses import dataclass
 from functools import cached_property
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -60,6 +61,23 @@ class Linking(Record, frozen=True):
         self.cycle.append(self)
 
 
+@dataclass
+class Validating:
+    """It is not frozen, although it has its own ``__setattr__``."""
+
+    score: int
+    tags: tuple[str, ...]
+
+    def __setattr__(self, name, value):
+        vars(self).update({name: value, "cycle": [self]})
+
+
+@dataclass(frozen=True)
+class Lazy(Data):
+    def __getattr__(self, name):
+        return vars(self).setdefault(name, [self])
+
+
 @pytest.fixture(autouse=True)
 def every_map_is_large(monkeypatch):
     monkeypatch.setattr(lww_map, "_TRACKED_MAX", -1)
@@ -98,7 +116,7 @@ def test_the_collector_skips_entries_and_indexes_and_keeps_its_settings(cls):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("cls", [Record, Data, Caching, CachingRecord, Linking])
+@pytest.mark.parametrize("cls", [Record, Data, Caching, CachingRecord, Linking, Validating, Lazy])
 def test_values_are_freed_when_replaced_or_deleted_and_with_their_map(cls):
     values = filled(cls, 3)
     replaced, deleted, kept = [weakref.ref(entry.value) for entry in values.entries.values()]
@@ -115,10 +133,29 @@ def test_values_are_freed_when_replaced_or_deleted_and_with_their_map(cls):
     assert kept() is None
 
 
-def test_without_ctypes_objects_stay_tracked(monkeypatch):
-    monkeypatch.setitem(sys.modules, "ctypes", None)
-    monkeypatch.setattr(untracked, "untrack", untracked._find_untrack())
+@pytest.mark.parametrize("reason", ["no ctypes", "forbidden ctypes", "no GIL", "a later Python"])
+def test_objects_stay_tracked_with(reason, monkeypatch):
+    if reason == "no ctypes":
+        monkeypatch.setitem(sys.modules, "ctypes", None)
+    elif reason == "forbidden ctypes":
+        monkeypatch.setattr("ctypes.PYFUNCTYPE", Mock(side_effect=RuntimeError("an audit hook forbids this")))
+    elif reason == "no GIL":
+        monkeypatch.setattr(sys, "abiflags", "t")
+    else:
+        monkeypatch.setattr(untracked, "_NEWEST_PYTHON", (3, 10))
+    monkeypatch.setattr(untracked, "_untrack", untracked._find_untrack())
     assert gc.is_tracked(untracked.untracked([]))
+
+
+def test_only_tracked_containers_reach_the_c_function(monkeypatch):
+    passed = []
+    monkeypatch.setattr(untracked, "_untrack", passed.append)
+    without_header = [None, 1, "text", msgspec.defstruct("Bare", [], gc=False)()]
+    must_stay_tracked = [iter([]), Data, lambda: None, {"key": []}]
+    containers = [[], set(), ([],), Data(1, ())]
+    for each in [*without_header, *must_stay_tracked, *containers]:
+        assert untracked.untracked(each) is each
+    assert passed == containers
 
 
 STEPS = st.just("put") | st.sampled_from(["remove", "doubt", "remove_doubted", "begin_reload", "end_reload"])
@@ -153,10 +190,16 @@ class Stay(msgspec.Struct, frozen=True):
     price: float | None
     start: int
     end: int
+    tags: tuple[str, ...] = ()
+    labels: dict[str, int] = msgspec.field(default_factory=dict)
+
+    def __post_init__(self):
+        if self.room == "unknown":
+            raise LookupError(self.room)
 
 
 class Hotel(PersistentActor[AccountState, Put], name="hotel-of-batches"):
-    @published(indexes=[by("room"), by_range("price"), by_window("start", "end")])
+    @published(indexes=[by("room"), by_range("price"), by_window("start", "end"), by_each("tags"), by_each("labels")])
     def stay(self) -> Stay | None:
         return None
 
@@ -174,15 +217,26 @@ def test_batches_of_new_changed_damaged_and_removed_values_are_found_as_a_scan_f
         batch = {}
         for number in rng.sample(range(400), rng.choice([3, 150])):
             price = rng.choice([None, float("nan"), 0.0, -0.0, 1.0, rng.random()])
-            stay = Stay(rng.choice(["a", "a", "b", None]), price, rng.randrange(30), rng.randrange(30))
+            tags = tuple(rng.choices("xyz", k=rng.randrange(3)))
+            labels = {tag: rng.randrange(2) for tag in tags}
+            stay = Stay(rng.choice(["a", "a", "b", None]), price, rng.randrange(30), rng.randrange(30), tags, labels)
             [payload] = rng.choices([msgspec.msgpack.encode(stay), b"", b"\xc1"], [8, 1, 1])
             data = versioned(value_version_of(sequence, 1), payload)
             batch[f"{table.prefix}{number}"] = data if rng.random() < 0.9 else REMOVED
-        tables.take(batch)
+        if sequence % 5:
+            tables.take(batch)
+        else:
+            # The record's own code fails in the middle of the batch.
+            payload = msgspec.msgpack.encode({"room": "unknown", "price": None, "start": 0, "end": 0})
+            batch[rng.choice(list(batch))] = versioned(value_version_of(sequence, 1), payload)
+            with pytest.raises(LookupError):
+                tables.take(batch)
         stays = sorted((key, entry.value) for key, entry in view.items().items())
         assert list(view.find().entries) == [key for key, _ in stays]
         assert list(view.find(room="b").entries) == [key for key, stay in stays if stay.room == "b"]
         assert view.select(room=None).count() == sum(stay.room is None for _, stay in stays)
+        assert list(view.find(tags="x").entries) == [key for key, stay in stays if "x" in stay.tags]
+        assert list(view.find(labels={"y": 1}).entries) == [key for key, stay in stays if stay.labels.get("y") == 1]
         overlapping = [key for key, stay in stays if stay.start < 4 and stay.end > 20]
         assert list(view.find(start=before(4), end=after(20), limit=2).entries) == overlapping[:2]
         priced = [(stay.price, key) for key, stay in stays if stay.room == "a" and stay.price is not None]
