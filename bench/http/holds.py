@@ -15,7 +15,7 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import datetime
 from functools import partial
@@ -24,15 +24,14 @@ from statistics import median
 from typing import Any
 
 import click
-import psutil
+import psutil  # type: ignore[import-untyped]
 
 import actorkit
 from bench.against_checkout import THIS_TREE
 from bench.http.sale_client import Backend, post
-from bench.http.servers import CONNECTIONS
+from bench.http.servers import CONNECTIONS, START_MAX_S
 from bench.processes import free_port, percentiles
 from tests.support.postgres import running_server
-from tests.support.waiting import until
 
 POOLS = 1_000
 CAPACITY = 1_000_000_000
@@ -80,7 +79,7 @@ async def _for_each(numbers: Iterable[int], work: Callable[[int], Awaitable[Any]
 
 
 @asynccontextmanager
-async def _serving(tree: Path, journal: str, pools: int = POOLS) -> AsyncIterator[Service]:
+async def _serving(tree: Path, journal: str, pools: int = POOLS) -> AsyncGenerator[Service]:
     port = free_port()
     command = [sys.executable, "-m", "examples.capacity_service", "node", "--journal", journal]
     command += ["--http", f"127.0.0.1:{port}", "--operations", "127.0.0.1:0"]
@@ -88,7 +87,9 @@ async def _serving(tree: Path, journal: str, pools: int = POOLS) -> AsyncIterato
     process = await asyncio.create_subprocess_exec(*command, cwd=tree, env=environment, stdout=sys.stderr)
     try:
         service = Service(process.pid, port)
-        await until(service.backend.check, f"the node of {tree} is ready", within_s=30)
+        async with asyncio.timeout(START_MAX_S):
+            while not await service.backend.check():
+                await asyncio.sleep(0.05)
         await _for_each(range(pools), lambda number: service.call("pools", pool_id=f"p{number}", capacity=CAPACITY))
         yield service
     finally:
