@@ -63,6 +63,13 @@ async def scoop_and_give_up(run: Run, mistake: str) -> str:
     raise Rejected("given up")
 
 
+@workflow
+async def scoop_shielded_and_give_up(run: Run) -> None:
+    barrel = run.get(Barrel, "a")
+    await run.do(asyncio.shield(barrel.scoop(1)), undo=barrel.scoop(-1))
+    raise Rejected("given up")
+
+
 async def test_calls_share_a_commit_need_no_tasks_and_fail_alone(actor_system):
     system = await actor_system()
     barrel = system.get(Barrel, "a")
@@ -101,6 +108,13 @@ async def test_a_workflow_begins_steps_which_a_replay_does_not_repeat(actor_syst
     system = await actor_system()
     assert await system.get(scoop_from_each, "r")() == [99, 99, 98]
     assert await system.get(Barrel, "a").scoop(0) == 98
+
+
+async def test_a_shielded_step_gets_its_compensation(actor_system):
+    system = await actor_system()
+    with pytest.raises(Rejected, match="given up"):
+        await system.get(scoop_shielded_and_give_up, "r")()
+    assert await system.get(Barrel, "a").scoop(0) == 100
 
 
 async def test_a_step_that_has_just_begun_gets_its_compensation(actor_system):

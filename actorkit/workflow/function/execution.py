@@ -637,6 +637,10 @@ class FunctionExecution(Follower):
             self._claim = compensation
             return
         step = self._awaiting.get(call)
+        if step is None and not call.done():
+            # The future of ``asyncio.shield``, whose task has not begun its step yet.
+            self._claim = compensation
+            return
         if step is None or step.asked_at != self.outcome_count:
             compensation.drop()
             raise TypeError("The step of run.do() has already begun without a compensation. Pass it without begin().")
