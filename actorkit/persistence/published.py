@@ -21,10 +21,11 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
 from actorkit.serialization.comparison import has_equal_fields, has_own_equality
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.serialization.fingerprint import view_fingerprint
+from actorkit.serialization.fingerprint import ViewWalk, view_fingerprint
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.signatures import hints_of
+from actorkit.serialization.view_inputs import ViewInputs
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
 """The maximum encoded size of a published value: 64 KiB, less room for the version that is sent with it. The limit
@@ -83,6 +84,7 @@ class Published(Generic[A, R_co]):
         self._encoding: Encoding
         self._doubts_equality = False
         self._identity = ""
+        self._fingerprint = b""
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -134,8 +136,16 @@ class Published(Generic[A, R_co]):
         if not self._identity:
             assert self.owner is not None
             code = view_fingerprint(self.owner.entity_type.state, self.owner, self.function, storable(self.type))
+            self._fingerprint = code
             self._identity = blake2b(code + str(self.version).encode(), digest_size=5).hexdigest()
         return self._identity
+
+    def inputs(self) -> ViewInputs:
+        """Inspect what the values depend on, and whether ``identity`` covers it. Read ``identity`` first."""
+        assert self.owner is not None
+        entity_type = self.owner.entity_type
+        walk = ViewWalk(entity_type.state, self.owner, self.function, storable(self.type))
+        return ViewInputs(walk, self.owner, entity_type.functions.values(), self._fingerprint)
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
         """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.

@@ -32,7 +32,7 @@ Recovery:
 - ``audit``: reports a view that holds values which this node would not compute.
 - ``journal_reader``: replays entities to compute their published values.
 - ``checkpoint_writer`` and ``checkpoint_loader``: store each shard's values, and load them in a cold start.
-  ``checkpoint_rows`` has their stored form, and ``checkpoint_audit`` compares them with the events.
+  ``checkpoint_rows`` has their stored form, and ``checkpoint_views`` selects the views that are safe to store.
 
 Presence, whose entries are never stored:
 

@@ -51,12 +51,7 @@ class ViewAudit:
         held = self._replica(shard).entries.get(table.prefix + id)
         if held is None or value_version_in(held) != value_version or table.prefix in self.findings:
             return
-        if not is_same(table, held[VALUE_VERSION_BYTES:], shown):
-            self.report(table, id)
-
-    def report(self, table: ViewTable, id: str) -> None:
-        """Record that the view holds a wrong value of this entity."""
-        if table.prefix in self.findings:
+        if _is_same(table, held[VALUE_VERSION_BYTES:], shown):
             return
         stream = f"{table.prefix.partition('/')[0]}/{id}"
         why = (
@@ -117,8 +112,7 @@ class ViewAudit:
                     self.compare(shard, table, pid.id, value_version, shown)
 
 
-def is_same(table: ViewTable, held: bytes, shown: Shown | None) -> bool:
-    """Return whether an encoded value equals a computed one."""
+def _is_same(table: ViewTable, held: bytes, shown: Shown | None) -> bool:
     if shown is None:
         return not held
     if held == shown.data:

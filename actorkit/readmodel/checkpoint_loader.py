@@ -7,7 +7,6 @@ moment, because a peer may already have forgotten that one of them was deleted.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
@@ -19,10 +18,9 @@ from actorkit._util.strain import Strain, end_slice
 from actorkit.ids import shard_of
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import CatchingUp, Goal
-from actorkit.readmodel.checkpoint_audit import CheckpointAudit, Held
 from actorkit.readmodel.checkpoint_rows import CheckpointRows, decode_slice, stream_of
+from actorkit.readmodel.checkpoint_views import CheckpointViews
 from actorkit.readmodel.journal_reader import JournalReader
-from actorkit.readmodel.missing import placeholder
 from actorkit.readmodel.value_versions import sequence_of, value_version_in
 
 _log = structlog.get_logger("actorkit.readmodel")
@@ -53,25 +51,21 @@ class CheckpointLoader:
         catalog: Catalog,
         catching_up: CatchingUp,
         reader: JournalReader,
-        audit: CheckpointAudit,
         *,
-        views: tuple[str, ...],
+        views: CheckpointViews,
         owned: Container[int],
         show: Callable[[int, Mapping[str, bytes]], None],
         strain: Strain,
     ) -> None:
-        """``views`` has the key prefixes to load. ``show(shard, values)`` publishes encoded values."""
+        """``show(shard, values)`` publishes encoded values."""
         self._rows = rows
         self._catalog = catalog
         self._catching_up = catching_up
         self._reader = reader
-        self._audit = audit
+        self._views = views
         self._owned = owned
         self._show = show
         self._strain = strain
-        self._views_by_type: defaultdict[str, set[str]] = defaultdict(set)
-        for view in views:
-            self._views_by_type[view.partition("/")[0]].add(view)
 
     async def restore(self, goals: Mapping[int, Goal]) -> None:
         """Publish the checkpoints' values, and remove their types from each goal's ``unknown``."""
@@ -84,16 +78,17 @@ class CheckpointLoader:
             return
         restored = 0
         with self._rows.tolerating_errors():
-            distrusted = await self._rows.distrusted()
+            distrusted = await self._rows.distrusted() | self._views.unfit_to_load()
+            if not self._views.without(distrusted):
+                return
             for first in range(0, len(shards), _SHARDS_AT_ONCE):
                 loads = (self._load(each, goals[each], distrusted) for each in shards[first : first + _SHARDS_AT_ONCE])
                 group = {each.shard: each for each in await asyncio.gather(*loads) if each is not None}
                 await self._find_outdated(group)
-                await self._sample(group)
                 for loaded in group.values():
                     with self._strain.giving_way():
                         await self._publish(loaded)
-                    restored += bool(loaded.types)
+                restored += len(group)
         if restored:
             _log.info("readmodel.checkpoint_loaded", shards=restored)
 
@@ -105,21 +100,18 @@ class CheckpointLoader:
             await self._rows.delete(shard)
             return None
         usable = set(checkpoint.views) - distrusted
-        types = {type for type, views in self._views_by_type.items() if type in goal.unknown and views <= usable}
+        types = {type for type, views in self._views.by_type.items() if type in goal.unknown and views <= usable}
         if not types or goal.head - checkpoint.position > max(_SHORT_LOG, checkpoint.position):
             return None
         loaded = _Loaded(shard, goal, checkpoint.position, types, set(checkpoint.unread))
         for data in checkpoint.slices:
             loaded.values.update(decode_slice(data))
             await asyncio.sleep(0)
-        for stream in checkpoint.unread:
-            # The sample must not conclude that the entity has published None.
-            loaded.values.update(dict.fromkeys(self._keys(stream), placeholder(0)))
         return loaded
 
     def _keys(self, stream: str) -> list[str]:
         type, _, id = stream.partition("/")
-        return [view + id for view in self._views_by_type.get(type, ())]
+        return [view + id for view in self._views.by_type.get(type, ())]
 
     async def _find_outdated(self, group: Mapping[int, _Loaded]) -> None:
         ranges = {shard: (loaded.position, loaded.goal.head) for shard, loaded in group.items()}
@@ -129,16 +121,9 @@ class CheckpointLoader:
                 if key not in loaded.values or sequence_of(value_version_in(loaded.values[key])) < sequence:
                     loaded.outdated.add(stream)
 
-    async def _sample(self, group: Mapping[int, _Loaded]) -> None:
-        for type in self._views_by_type:
-            held = {shard: Held(each.position, each.values) for shard, each in group.items() if type in each.types}
-            if held and not await self._audit.accepts(type, held):
-                for loaded in group.values():
-                    loaded.types.discard(type)
-
     async def _publish(self, loaded: _Loaded) -> None:
         shard = loaded.shard
-        views = tuple(view for type in loaded.types for view in self._views_by_type[type])
+        views = tuple(view for type in loaded.types for view in self._views.by_type[type])
         for stream in loaded.outdated:
             for key in self._keys(stream):
                 loaded.values.pop(key, None)
@@ -158,6 +143,4 @@ class CheckpointLoader:
         for stream in sorted(loaded.outdated):
             if stream.partition("/")[0] in loaded.types:
                 self._catching_up.read_entity(stream, in_group=True)
-        for type in sorted(loaded.types):
-            self._audit.restored(type, loaded.shard, loaded.position)
         loaded.goal.unknown -= loaded.types

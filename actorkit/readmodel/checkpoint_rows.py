@@ -4,7 +4,7 @@ So every store can hold them, a copy of the journal leaves them out, and earlier
 not depend on the program, so each release replaces the rows of the one before. Its sequence is its log position, and a
 store keeps only the highest. A late write of a former owner therefore cannot bring older values back.
 
-Further rows name the *distrusted* views: those that were seen to depend on more than their code and the events.
+Further rows name the *distrusted* views: those that may depend on more than their code and the events.
 """
 
 from __future__ import annotations

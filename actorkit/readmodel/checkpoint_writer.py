@@ -21,6 +21,7 @@ from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.groups import by_partition
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.readmodel.checkpoint_rows import Checkpoint, CheckpointRows, encode_slices, stream_of
+from actorkit.readmodel.checkpoint_views import CheckpointViews
 from actorkit.readmodel.replicator import Replicator
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, is_placeholder, sequence_of, value_version_in
 
@@ -43,23 +44,22 @@ class CheckpointWriter:
         rows: CheckpointRows,
         replicator: Replicator,
         *,
-        views: tuple[str, ...],
+        views: CheckpointViews,
         skipped: Callable[[], Collection[PersistenceId]],
-        findings: Collection[str],
         strain: Strain,
         clock: Clock,
     ) -> None:
-        """``views`` has the key prefixes to store. ``findings`` is a live collection of those to distrust."""
         self._store = store
         self._rows = rows
         self._replicator = replicator
         self._catalog = replicator.catalog
         self._views = views
         self._skipped = skipped
-        self._findings = findings
         self._strain = strain
         self._clock = clock
-        self._distrusted: set[str] = set()
+        self._distrusted: set[str] | None = None
+        self._trusted: tuple[str, ...] = ()
+        """The key prefixes of the views to store."""
         self._stored: dict[int, Checkpoint | None] = {}
         """Each shard's checkpoint without its values, once this tenure has read or written it."""
 
@@ -73,23 +73,27 @@ class CheckpointWriter:
             if not self._rows.are_worthwhile(self._records()):
                 continue
             with self._rows.tolerating_errors():
-                await self._record_findings()
-            for shard in self._catalog.current(shards):
-                with self._rows.tolerating_errors(), self._strain.giving_way():
-                    if self._is_due(shard, await self._header(shard)):
-                        await self._write(shard)
-                        await end_slice()
-                        await asyncio.sleep(_PAUSE_S)
+                await self._record_distrust()
+                await self._write_due(shards)
+
+    async def _write_due(self, shards: range) -> None:
+        for shard in self._catalog.current(shards):
+            with self._rows.tolerating_errors(), self._strain.giving_way():
+                if self._is_due(shard, await self._header(shard)):
+                    await self._write(shard)
+                    await end_slice()
+                    await asyncio.sleep(_PAUSE_S)
 
     async def finish(self) -> None:
         """Store the last changes, unless another node still owns shards. Call it after the node has left."""
-        if not self._views or not self._has_long_history():
+        if not self._has_long_history():
             return
         shards = range(self._store.shards)
         with suppress(JournalFailed), self._rows.tolerating_errors():
             async with asyncio.timeout(_STOP_MAX_S):
-                await self._record_findings()
-                await asyncio.gather(*map(self._finish_partition, by_partition(self._store, shards)))
+                await self._record_distrust()
+                if self._trusted:
+                    await asyncio.gather(*map(self._finish_partition, by_partition(self._store, shards)))
 
     async def _finish_partition(self, shards: list[int]) -> None:
         with suppress(JournalFailed), self._rows.tolerating_errors():
@@ -105,7 +109,7 @@ class CheckpointWriter:
                 continue
             with suppress(JournalFailed), self._rows.tolerating_errors():
                 stored = await self._header(status.shard)
-                if stored is None or stored.views != self._views or stored.position < status.head:
+                if stored is None or stored.views != self._trusted or stored.position < status.head:
                     await self._write(status.shard)
 
     async def erase(self, stream: str, sequence: int) -> None:
@@ -136,11 +140,16 @@ class CheckpointWriter:
                 return True
         return False
 
-    async def _record_findings(self) -> None:
-        new = set(self._findings) - self._distrusted
-        if new:
-            await self._rows.distrust(new)
-            self._distrusted |= new
+    async def _record_distrust(self) -> None:
+        """Tell all nodes which views are unfit. Leaving them out would not do, because peers inherit their values."""
+        unfit = self._views.unfit_to_store()
+        if self._distrusted is not None and unfit <= self._distrusted:
+            return
+        await self._rows.distrust(unfit)
+        distrusted = unfit | await self._rows.distrusted()
+        self._views.log_unused(distrusted.difference(self._distrusted or ()))
+        self._distrusted = distrusted
+        self._trusted = self._views.without(distrusted)
 
     async def _header(self, shard: int) -> Checkpoint | None:
         if shard not in self._stored:
@@ -152,10 +161,13 @@ class CheckpointWriter:
 
     def _is_due(self, shard: int, stored: Checkpoint | None) -> bool:
         position = self._catalog.position(shard) or 0
+        if not self._trusted:
+            # One empty checkpoint removes the values that another release has stored.
+            return stored is not None and bool(stored.views)
         if stored is None:
             return self._rows.are_worthwhile(position * self._store.shards)
         growth = position - stored.position
-        if stored.views != self._views:
+        if stored.views != self._trusted:
             return growth >= 0
         if self._clock.wall_us() - stored.time_us >= _AGE_MAX_US:
             return growth > 0
@@ -166,12 +178,14 @@ class CheckpointWriter:
         generations = self._replicator.generation, self._catalog.generation(shard)
         if position is None or not self._catalog.is_complete(shard) or generations != self._rows.generations(shard):
             return
-        header = Checkpoint(generations, position, self._clock.wall_us(), self._views)
+        header = Checkpoint(generations, position, self._clock.wall_us(), self._trusted)
         entries = dict(self._catalog.replica(shard).entries)
         unread = {stream for stream in map(str, self._skipped()) if shard_of(stream, self._store.shards) == shard}
+        # The values may come from a setting that has just changed.
+        await self._record_distrust()
         slices: list[bytes] = []
         size_bytes = 0
-        for data in encode_slices(self._values(entries, unread)):
+        for data in encode_slices(self._values(entries, header.views, unread)):
             slices.append(data)
             size_bytes += len(data)
             if size_bytes > _ROW_MAX_BYTES:
@@ -182,10 +196,12 @@ class CheckpointWriter:
         await self._rows.save(shard, replace(header, unread=tuple(sorted(unread)), slices=tuple(slices)))
         self._stored[shard] = header
 
-    def _values(self, entries: Mapping[str, bytes], unread: set[str]) -> Iterator[tuple[str, bytes]]:
-        """Yield the real values of this program's views, and add the streams of placeholders to ``unread``."""
+    def _values(
+        self, entries: Mapping[str, bytes], views: tuple[str, ...], unread: set[str]
+    ) -> Iterator[tuple[str, bytes]]:
+        """Yield the real values of these views, and add the streams of placeholders to ``unread``."""
         for key, data in entries.items():
-            if len(data) == VALUE_VERSION_BYTES or not key.startswith(self._views):
+            if len(data) == VALUE_VERSION_BYTES or not key.startswith(views):
                 continue
             if is_placeholder(value_version_in(data)):
                 unread.add(stream_of(key))

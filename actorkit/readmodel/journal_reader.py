@@ -85,12 +85,6 @@ class JournalReader:
         self._settings = settings
         self._followed = followed
 
-    def for_views(self, views: ReadViews, *, followed: FollowedStates) -> JournalReader:
-        """Return a reader of the same partition that passes its values to other views."""
-        return JournalReader(
-            self._store, self._types, views, partition=self._partition, settings=self._settings, followed=followed
-        )
-
     # ----------------------------------------------------------------------------------------------- which entities
 
     async def scan(

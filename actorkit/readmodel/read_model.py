@@ -34,9 +34,9 @@ from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.audit import ViewAudit
 from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
-from actorkit.readmodel.checkpoint_audit import CheckpointAudit
 from actorkit.readmodel.checkpoint_loader import CheckpointLoader
 from actorkit.readmodel.checkpoint_rows import CheckpointRows
+from actorkit.readmodel.checkpoint_views import CheckpointViews
 from actorkit.readmodel.checkpoint_writer import CheckpointWriter
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.followed_states import FollowedStates
@@ -198,40 +198,24 @@ class ReadModel:
         store = self._store
         catalog = self.replicator.catalog
         rows = CheckpointRows(store, self._clock)
-        # If retention removes a stream with its deletion, the log cannot show that a stored value is outdated.
-        types = [each for each in self._types.values() if each.cls.__keep__ is None or each.cls.__keeps_deletion__]
-        views = tuple(sorted(self.tables.prefix(each.name, view) for each in types for view in each.published))
+        views = CheckpointViews(self._types.values(), self.tables, self.audit.findings)
         self._checkpoints = CheckpointWriter(
             store,
             rows,
             self.replicator,
             views=views,
             skipped=self._missing.skipped,
-            findings=self.audit.findings,
             strain=self._strain,
             clock=self._clock,
         )
-        if not views:
+        if not self._types:
             return
         for partition, catching_up in enumerate(self._catching_up.all):
-            reader = self._readers.all[partition]
-            audit = CheckpointAudit(
-                store,
-                rows,
-                self.tables,
-                catalog,
-                partition=partition,
-                reader=partial(reader.for_views, followed=FollowedStates(self._clock.lease_s)),
-                audit=self.audit,
-                skip=self._missing.skip,
-                strain=self._strain,
-            )
             loader = CheckpointLoader(
                 rows,
                 catalog,
                 catching_up,
-                reader,
-                audit,
+                self._readers.all[partition],
                 views=views,
                 owned=self._owned,
                 show=self._publish_encoded,
@@ -240,11 +224,11 @@ class ReadModel:
             catching_up.restore = loader.restore
             shards = range(partition, store.shards, self._catching_up.count)
             self._tasks.begin_endless(self._checkpoints.run(shards), "actorkit.readmodel.checkpoints")
-            self._tasks.begin_endless(audit.run(), "actorkit.readmodel.checkpoint-audit")
 
     async def store_checkpoints(self) -> None:
         """Store the views if this node is the last to leave. Call it after ``stop``."""
-        await self._checkpoints.finish()
+        if self._types:
+            await self._checkpoints.finish()
 
     async def erase(self, stream: str, sequence: int) -> None:
         """Remove an entity's values from the checkpoints. ``sequence`` is that of its deletion."""

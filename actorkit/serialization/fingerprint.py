@@ -40,6 +40,7 @@ import msgspec
 from actorkit.serialization.implicit_uses import looked_up, part_read, quoted_names, used_by_bases, words_in
 from actorkit.serialization.model_types import Choice, is_model
 from actorkit.serialization.models import described, info_of
+from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import fields_of
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
@@ -85,7 +86,7 @@ def used_by(state: type[Any]) -> tuple[list[Any], set[str]] | None:
 
 def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> bytes:
     """Return a hash of the code that computes a published value from events, and of the value's type."""
-    return _ViewWalk(state, entity, method, value_type).digest()
+    return ViewWalk(state, entity, method, value_type).digest()
 
 
 class CodeWalk:
@@ -111,6 +112,7 @@ class CodeWalk:
         self._implicit: list[Any] = []
         """Objects that the visited code uses without naming them."""
         self._added: set[tuple[int, str]] = set()
+        self.has_skipped = False
         self._visit(state)
         for event, apply in sorted(state.appliers.items(), key=lambda item: item[0].event_name):
             self._feed(event.event_name, event.event_version)
@@ -134,6 +136,7 @@ class CodeWalk:
                     self._describe(obj)
             except Exception:  # noqa: BLE001 - a lock, a proxy, an import that fails: the object is skipped
                 self._feed("and so on")
+                self.has_skipped = True
 
     def _reflected(self) -> Iterator[Any]:
         """Yield, once, the members that strings name, and the names and subclasses that the code asks for."""
@@ -289,7 +292,8 @@ class CodeWalk:
             if isinstance(instruction.argval, CodeType):
                 self._code(instruction.argval, namespace)
             elif instruction.opcode in dis.hasconst:
-                self._visit(instruction.argval)
+                # In Python 3.11, ``argval`` lacks the names of a call's keyword arguments.
+                self._visit(code.co_consts[instruction.arg or 0])
             elif instruction.opcode not in dis.hasname:
                 self._feed(instruction.arg)
             elif instruction.opname == "STORE_ATTR":
@@ -342,7 +346,7 @@ class CodeWalk:
         return is_own_module(module, self._state)
 
 
-class _ViewWalk(CodeWalk):
+class ViewWalk(CodeWalk):
     """Also hashes a published method, its value's type, and the versions of the packages that the code uses."""
 
     def __init__(self, state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> None:
@@ -369,6 +373,15 @@ class _ViewWalk(CodeWalk):
             self._feed(package, _versions_of(package))
         return self._hash.digest()
 
+    @property
+    def quoted(self) -> set[str]:
+        """The attribute names that the visited code has in strings."""
+        return set(self._quoted)
+
+    def is_own(self, module: str) -> bool:
+        """Return whether the walk follows the code of this module."""
+        return is_own_module(module, self._state) or is_own_module(module, self._entity)
+
     def _class(self, cls: type[Any]) -> None:
         super()._class(cls)
         if cls is not self._state and cls not in self._state.appliers:
@@ -389,7 +402,11 @@ class _ViewWalk(CodeWalk):
             self._feed(obj.prec, obj.rounding)
             return
         super()._instance(obj)
-        if _top(obj.__class__.__module__) == "actorkit":
+        if obj.__class__ is Added:
+            self._visit(obj.make)
+            if isinstance(obj.make, FunctionType):
+                self._visit(*_closure_values(obj.make))
+        elif _top(obj.__class__.__module__) == "actorkit":
             # A published method may call another one, which its decorator has wrapped.
             self._visit(getattr(obj, "function", None))
         elif _top(obj.__class__.__module__) not in _IS_NEVER_OWN and not self._is_own(obj.__class__.__module__):
@@ -402,7 +419,7 @@ class _ViewWalk(CodeWalk):
         return [*super()._computable_names(), *sorted(self._members)]
 
     def _is_own(self, module: str) -> bool:
-        if super()._is_own(module) or is_own_module(module, self._entity):
+        if self.is_own(module):
             return True
         self._packages.add(_top(module))
         return False

@@ -38,13 +38,13 @@ _log = get_logger("actorkit.serialization")
 class Added:
     """The default factory of a field declared with ``added``. A field with this factory may be missing from events."""
 
-    __slots__ = ("_make",)
+    __slots__ = ("make",)
 
     def __init__(self, make: Callable[[], Any]) -> None:
-        self._make = make
+        self.make = make
 
     def __call__(self) -> Any:
-        return self._make()
+        return self.make()
 
 
 class Shape(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -13,7 +13,6 @@ from actorkit.readmodel.journal_reader import JournalReader
 from tests.readmodel.shop import every
 
 IDS = [f"r{number}" for number in range(100)]
-SAMPLE_MAX = 47
 KEEP = timedelta(seconds=30)
 
 
@@ -45,9 +44,25 @@ class RoomWithoutView(PersistentActor[Nights, RoomBooked], name="room", keep_del
 
 
 class Room(RoomWithoutView, name="room", keep_deleted=KEEP):
+    extra = 0
+
+    @published
+    def booked(self) -> int:
+        return self.state.booked + self.extra
+
+
+class RoomWithoutTwo(RoomWithoutView, name="room", keep_deleted=KEEP):
+    @published
+    def booked(self) -> int:
+        if self.state.booked == 2:
+            raise ValueError("two nights")
+        return self.state.booked
+
+
+class RoomWithSetting(RoomWithoutView, name="room", keep_deleted=KEEP):
     @published
     def booked(self) -> int | None:
-        extra = setting(f"EXTRA_{self.entity_id}") or setting("EXTRA_ALL") or "0"
+        extra = setting(f"EXTRA_{self.entity_id}") or "0"
         return self.state.booked + int(extra) or None
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.readmodel import checkpoint_audit, checkpoint_rows, checkpoint_writer
+from actorkit.readmodel import checkpoint_rows, checkpoint_writer
 from actorkit.readmodel.checkpoint_rows import CheckpointRows
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.testing import SimulatedClusters
@@ -17,10 +17,11 @@ from tests.partitions.lost_writes import lose_writes
 from tests.readmodel.rooms import (
     IDS,
     KEEP,
-    SAMPLE_MAX,
     Room,
     RoomInTenths,
+    RoomWithoutTwo,
     RoomWithoutView,
+    RoomWithSetting,
     book,
     booked,
     counting_replays,
@@ -40,7 +41,6 @@ def small_and_often():
         patch.object(checkpoint_rows, "RECORDS_MIN", 1),
         patch.object(checkpoint_rows, "_SLICE_BYTES", 200),
         patch.object(checkpoint_writer, "_INTERVAL_S", 2),
-        patch.object(checkpoint_audit, "_WAIT_S", 2),
     ):
         yield
 
@@ -78,10 +78,7 @@ async def test_after_a_crash_only_changed_entities_are_replayed_and_no_old_value
     await run(cluster, lambda system: book(system, ["r1", "new"]))
     await cluster.get(Room, "r2").close()
 
-    with (
-        patch.object(checkpoint_audit, "_SAMPLE", 0),
-        patch.object(LwwMap, "put", autospec=True, side_effect=LwwMap.put) as put,
-    ):
+    with patch.object(LwwMap, "put", autospec=True, side_effect=LwwMap.put) as put:
         assert await kill_and_start(cluster) == 3
 
     expected = ALL | {"r1": 2, "new": 1}
@@ -124,8 +121,7 @@ async def test_a_fail_over_voids_the_checkpoints_and_new_ones_follow(simulated_c
     await every(lambda: booked(cluster.node("node-1").system) == expected)
 
     await asyncio.sleep(2 * ROUND_S)
-    with patch.object(checkpoint_audit, "_SAMPLE", 0):
-        assert await kill_and_start(cluster) == 0
+    assert await kill_and_start(cluster) == 0
     assert await run(cluster, booked) == expected
 
 
@@ -143,53 +139,79 @@ async def test_other_code_replays_everything_and_replaces_the_checkpoints(simula
     cluster = await hotel(simulated_cluster)
     assert await kill_and_start(cluster, RoomInTenths) == len(IDS)
     await asyncio.sleep(ROUND_S)
-    assert await kill_and_start(cluster, RoomInTenths) <= SAMPLE_MAX
+    assert await kill_and_start(cluster, RoomInTenths) == 0
     assert await run(cluster, lambda system: booked(system, RoomInTenths)) == dict.fromkeys(IDS, 10)
 
 
 @pytest.mark.parametrize("before", ["0", "-1"])
-async def test_a_restart_follows_a_setting_that_changes_all_values(simulated_cluster, monkeypatch, before):
-    monkeypatch.setenv("EXTRA_ALL", before)
-    cluster = await hotel(simulated_cluster)
-    monkeypatch.setenv("EXTRA_ALL", "5")
-    await kill_and_start(cluster)
-    assert await run(cluster, booked) == dict.fromkeys(IDS, 6)
-    assert await run(cluster, lambda system: system.view(Room.booked).incomplete) is None
-
-
-@pytest.mark.parametrize(("before", "events"), [("0", 1), ("-1", 1), ("0", 600)])
-async def test_a_difference_outside_the_sample_is_reported_and_a_restart_fixes_it(
-    simulated_cluster, monkeypatch, before, events
-):
-    monkeypatch.setattr(checkpoint_audit, "_SAMPLE", 0)
+async def test_a_view_that_reads_the_environment_is_not_stored_and_follows_it(simulated_cluster, monkeypatch, before):
     monkeypatch.setenv("EXTRA_r77", before)
     cluster = await hotel(simulated_cluster)
-    await cluster.get(Room, "r77").book(events - 1)
+    await kill_and_start(cluster, RoomWithSetting)
     await asyncio.sleep(ROUND_S)
+    assert await run(cluster, stored_streams) == set()
+
     monkeypatch.setenv("EXTRA_r77", "5")
-    await kill_and_start(cluster)
-    view = cluster.node("node-1").system.view(Room.booked)
-    await every(lambda: view.incomplete)
-    assert "room/r77" in view.incomplete
+    await kill_and_start(cluster, RoomWithSetting)
+    assert await run(cluster, lambda system: booked(system, RoomWithSetting)) == ALL | {"r77": 6}
 
+
+async def test_a_start_follows_a_class_attribute_that_was_set_after_the_identity(simulated_cluster, monkeypatch):
+    cluster = await hotel(simulated_cluster)
+    monkeypatch.setattr(Room, "extra", 5)
+    await kill_and_start(cluster)
+    assert await run(cluster, booked) == dict.fromkeys(IDS, 6)
+
+
+async def test_values_of_a_temporary_setting_do_not_outlive_a_restart(simulated_cluster):
+    cluster = await hotel(simulated_cluster)
+    with patch.object(Room, "extra", 5):
+        await run(cluster, lambda system: book(system, IDS))
+        await asyncio.sleep(ROUND_S)
     await asyncio.sleep(ROUND_S)
     await kill_and_start(cluster)
-    assert await run(cluster, booked) == ALL | {"r77": events + 5}
+    assert await run(cluster, booked) == dict.fromkeys(IDS, 2)
 
 
-async def test_a_value_that_could_not_be_computed_is_tried_again(simulated_cluster, monkeypatch):
-    cluster = await simulated_cluster(RoomWithoutView, nodes=1, shards=4)
+async def test_a_value_that_could_not_be_computed_is_tried_again(simulated_cluster):
+    cluster = await hotel(simulated_cluster)
     cluster.allow_errors("stream_skipped")
-    await run(cluster, lambda system: book(system, IDS, program=RoomWithoutView))
-    monkeypatch.setenv("EXTRA_r1", "no number")
-    await kill_and_start(cluster)
+    await cluster.get(Room, "r1").book(1)
+    await kill_and_start(cluster, RoomWithoutTwo)
     await asyncio.sleep(ROUND_S)
-    assert await kill_and_start(cluster) <= SAMPLE_MAX
-    assert "room/r1" in await run(cluster, lambda system: system.view(Room.booked).incomplete)
+    assert await kill_and_start(cluster, RoomWithoutTwo) == 1
+    assert "room/r1" in await run(cluster, lambda system: system.view(RoomWithoutTwo.booked).incomplete)
 
-    monkeypatch.delenv("EXTRA_r1")
-    assert await kill_and_start(cluster) <= SAMPLE_MAX
-    assert await run(cluster, booked) == ALL
+
+@pytest.mark.parametrize(("program", "factor"), [(Room, 1), (RoomInTenths, 10)])
+async def test_two_releases_leave_each_others_rows_alone_and_load_only_their_own(simulated_cluster, program, factor):
+    cluster = await hotel(simulated_cluster, nodes=2)
+    await stop(cluster, "node-2")
+    await start(cluster, "node-2", RoomInTenths)
+    await settled(cluster)
+    await run(cluster, lambda system: book(system, IDS, 2))
+    await asyncio.sleep(4 * ROUND_S)
+    with counting_writes() as writes:
+        await asyncio.sleep(2 * ROUND_S)
+    assert writes.call_count == 0
+
+    assert 0 < await kill_and_start(cluster, program) < len(IDS)
+    assert await run(cluster, lambda system: booked(system, program)) == dict.fromkeys(IDS, 3 * factor)
+
+
+async def test_deletions_by_a_release_without_checkpoints_are_not_undone(simulated_cluster):
+    cluster = await hotel(simulated_cluster)
+    with patch.object(CheckpointRows, "save"):
+        await cluster.get(Room, "r1").close()
+        await cluster.get(Room, "r2").close()
+        await asyncio.sleep(1.2 * KEEP.total_seconds())
+        await cluster.get(Room, "r2").book(3)
+    assert "room/r1" in await run(cluster, stored_streams)
+
+    assert await kill_and_start(cluster) == 2
+    expected = ALL | {"r2": 3}
+    del expected["r1"]
+    assert await run(cluster, booked) == expected
 
 
 @pytest.mark.parametrize("program", [Room, RoomWithoutView])
@@ -218,7 +240,7 @@ async def test_an_error_of_the_store_fails_nothing_and_is_retried(simulated_clus
         assert await kill_and_start(cluster) == len(IDS)
         await asyncio.sleep(ROUND_S)
     await asyncio.sleep(ROUND_S)
-    assert await kill_and_start(cluster) <= SAMPLE_MAX
+    assert await kill_and_start(cluster) == 0
     assert await run(cluster, booked) == ALL
 
 

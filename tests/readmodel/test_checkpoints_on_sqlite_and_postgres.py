@@ -2,7 +2,9 @@
 
 import asyncio
 import shutil
+import signal
 import sqlite3
+import sys
 from contextlib import closing
 
 import pytest
@@ -11,7 +13,7 @@ from click.testing import CliRunner
 from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
 from actorkit.readmodel import checkpoint_rows
-from tests.readmodel.rooms import IDS, SAMPLE_MAX, book, booked, started
+from tests.readmodel.rooms import IDS, RoomWithoutView, book, booked, started
 from tests.support.partitions import journal_in_schemas
 
 ALL = dict.fromkeys(IDS, 1)
@@ -49,13 +51,13 @@ async def tool(*arguments):
     assert result.exit_code == 0, result.output
 
 
-async def test_a_cold_start_replays_only_a_sample(url):
-    assert await replays_of_start(url) <= SAMPLE_MAX
+async def test_a_cold_start_replays_nothing(url):
+    assert await replays_of_start(url) == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 3])
-async def test_a_cold_start_on_postgresql_replays_less_than_a_tenth(postgres, partitions):
+async def test_a_cold_start_on_postgresql_replays_nothing(postgres, partitions):
     url = f"{postgres.url}&schema={postgres.new_schema()}"
     if partitions > 1:
         url = journal_in_schemas(postgres, partitions, shards=12)
@@ -64,7 +66,7 @@ async def test_a_cold_start_on_postgresql_replays_less_than_a_tenth(postgres, pa
         await book(system, ids, 20)
     async with started(url) as (system, replayed):
         assert booked(system) == dict.fromkeys(ids, 20)
-        assert replayed < len(ids) / 10
+        assert replayed == 0
     await tool("verify", url)
 
 
@@ -82,7 +84,7 @@ async def test_a_damaged_checkpoint_is_replaced(url, file, damage):
     with closing(sqlite3.connect(file)) as db, db:
         db.execute(f"UPDATE snapshot {damage}")
     assert await replays_of_start(url) == len(IDS)
-    assert await replays_of_start(url) <= SAMPLE_MAX
+    assert await replays_of_start(url) == 0
 
 
 @pytest.mark.thorough
@@ -109,7 +111,7 @@ async def test_checkpoints_of_lost_commits_are_void(url, file, tmp_path, has_new
         db.executemany("INSERT INTO snapshot VALUES (?, ?, ?, ?)", lost)
 
     assert await replays_of_start(url) == len(IDS)
-    assert await replays_of_start(url) <= SAMPLE_MAX
+    assert await replays_of_start(url) == 0
 
 
 @pytest.mark.thorough
@@ -122,10 +124,48 @@ async def test_a_copy_has_no_checkpoints_and_an_operator_can_drop_them(url, tmp_
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("extra", [0, 5])
-async def test_the_sample_reaches_archived_entities(url, tmp_path, monkeypatch, extra):
+async def test_a_change_after_the_checkpoint_is_found_in_the_archive(url, tmp_path):
+    async with started(url, RoomWithoutView, clock=LastWeek()) as (system, _):
+        await book(system, ["r1"], program=RoomWithoutView)
+        await system.get(RoomWithoutView, "r2").close()
     await tool("archive", url, "--to", tmp_path / "cold", "--older-than", "2d")
-    monkeypatch.setenv("EXTRA_ALL", str(extra))
+    expected = ALL | {"r1": 2}
+    del expected["r2"]
     async with started(url) as (system, replayed):
-        assert booked(system) == dict.fromkeys(IDS, 1 + extra)
-        assert (replayed >= len(IDS)) == bool(extra)
+        assert booked(system) == expected
+        assert replayed == 2
+
+
+KILLED = """
+import asyncio, os, signal, sys
+from actorkit.readmodel import checkpoint_rows, checkpoint_writer
+from tests.readmodel.rooms import IDS, book, started, stored_streams
+
+async def main():
+    checkpoint_rows.RECORDS_MIN = 1
+    checkpoint_writer._INTERVAL_S = 0.05
+    async with started(sys.argv[1], shards=4) as (system, _):
+        await book(system, IDS)
+        while len(await stored_streams(system)) < len(IDS):
+            await book(system, IDS[:20])
+        await book(system, ["r77"])
+        os.kill(os.getpid(), signal.SIGKILL)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+async def test_the_checkpoints_of_a_process_that_was_killed_under_load_equal_a_replay(file, monkeypatch):
+    monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
+    url = f"sqlite:///{file}"
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", KILLED, url)
+    assert await process.wait() == -signal.SIGKILL
+    async with started(url) as (system, replayed):
+        loaded = booked(system)
+    assert loaded["r77"] == 2
+    assert replayed <= 21
+
+    await tool("drop-snapshots", url, "actorkit.views")
+    async with started(url) as (system, _):
+        assert booked(system) == loaded

@@ -27,7 +27,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
-from actorkit.readmodel import Hold, checkpoint_audit, checkpoint_rows, checkpoint_writer
+from actorkit.readmodel import Hold, checkpoint_rows, checkpoint_writer
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
@@ -178,7 +178,6 @@ class Deployment:
         # This journal is too small and too short-lived to get view checkpoints by itself.
         self._patches.setattr(checkpoint_rows, "RECORDS_MIN", 1)
         self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
-        self._patches.setattr(checkpoint_audit, "_WAIT_S", 0.1)
         await self.vault.start()
         async with self.books.begin() as db:
             await db.exec_driver_sql("CREATE TABLE bills (repair TEXT)")
