@@ -363,6 +363,17 @@ class ViewWalk(CodeWalk):
         self._add_namespace(self._members)
         self._visit(method, described(info_of(value_type)))
         self._visit(self._members.get("__init__"), self._members.get("__getattr__"))
+        self._walk_view_before_appliers()
+
+    def _walk_view_before_appliers(self) -> None:
+        """An ``@applies`` method cannot call a command, but often reads a field that has the name of one."""
+        appliers = set(map(id, self._state.appliers.values()))
+        later = [each for each in self._queue if id(each) in appliers]
+        self._queue = deque(each for each in self._queue if id(each) not in appliers)
+        super().digest()
+        for name in self._entity.entity_type.functions:
+            self._members.pop(name, None)
+        self._queue += later
 
     def digest(self) -> bytes:
         super().digest()

@@ -9,7 +9,7 @@ import pytest
 from actorkit.persistence.state_code import may_change_without_events, uses_other_packages
 from examples.capacity_service.entity import Pool
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
 PROGRAM = """
 import dataclasses, enum, functools, math, os, pathlib, random, time, typing, uuid
 from collections import Counter
@@ -71,6 +71,10 @@ class Meter(PersistentActor[Count, Counted]):
     @command
     def touch(self) -> None:
         self.last = 1
+
+    @command
+    def step(self) -> float:
+        return time.time()
 
     @published
     def text(self) -> str:
@@ -136,6 +140,7 @@ def test_plain_code_is_covered(program, expression):
         ("type(self).__name__", "__name__"),
         ("RATES['a']", "RATES"),
         ("SETTINGS.tags", "tags"),
+        ("SETTINGS", "tags"),
         ("cached()", "cached"),
         ("imports()", "socket"),
         ("SET_LATER", "SET_LATER"),
@@ -152,7 +157,6 @@ def test_any_other_input_is_named(program, expression, cause):
     [
         ("RATE", "RATE"),
         ("SETTINGS.vat", "SETTINGS.vat"),
-        ("SETTINGS", "SETTINGS.vat"),
         ("LIMITS.most", "LIMITS.most"),
         ("LIMITS", "LIMITS.most"),
         ("self.factor", "Meter.factor"),
@@ -182,3 +186,8 @@ def test_the_default_of_an_added_field_is_part_of_the_identity(program):
 def test_the_name_of_a_keyword_argument_is_part_of_the_identity(program):
     in_days = program("timedelta(days=1)").Meter.text.identity
     assert program("timedelta(hours=1)").Meter.text.identity != in_days
+
+
+def test_a_command_with_the_name_of_a_field_counts_only_if_the_view_may_call_it(program):
+    assert program("self.state.count").Meter.text.inputs().uncovered == ""
+    assert program("self.step()").Meter.text.inputs().uncovered == "time"

@@ -310,6 +310,11 @@ def test_it_does_not_change_with(shop: Any, old: str, new: str) -> None:
     assert shop(old, new) == shop()
 
 
+def test_the_name_of_a_keyword_argument_counts(shop: Any) -> None:
+    old = "self.euros = 5"
+    assert shop(old, "self.euros = dict(net=5)") != shop(old, "self.euros = dict(gross=5)")
+
+
 def test_methods_whose_names_are_made_up_count_too(shop: Any) -> None:
     old, asking = "fees = [", "getattr(self, 'descr' + 'ibed')\n        fees = ["
     assert shop(old, asking) != shop(old, asking, '"sales"', '"no sales"')
