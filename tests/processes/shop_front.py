@@ -40,6 +40,8 @@ class Balancer:
 
 async def restart(nodes, node):
     """Replace a node with one of the working tree, as a rolling deploy does."""
+    # A balancer stops choosing a node that leaves. Otherwise a request can race the closing of an idle connection.
+    node.was_ready = False
     assert await node.terminate() == 0
     node.release = None
     await nodes.start(node)

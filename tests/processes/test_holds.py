@@ -37,7 +37,7 @@ async def test_holds_and_moves_stay_right_through_a_deploy_and_a_kill(tmp_path, 
                 await further("hold ok")
                 await restart(nodes, node)
             await further("arrive ok", "hold ok")
-            assert shop.failures == []
+            assert not shop.failures, str(shop.failures)
 
             await nodes[0].kill()
             await nodes.formed(nodes.all[1:])
