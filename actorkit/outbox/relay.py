@@ -81,7 +81,7 @@ A busy node starts fewer calls while its iterations are long (see ``sharding.pac
 that are due together would take all its time, and calls would be refused.
 """
 _YIELD_S: Final = 0.025
-"""The pause after a full slice while calls wait for admission. Calls have deadlines, and reminders can be late."""
+"""The pause after a full slice while calls wait for admission. It is up to four times as long while they are slow."""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -395,7 +395,7 @@ class Relay:
         finally:
             shedder = self._region.shedder
             if self._unfired and (shedder.waiting_calls or shedder.waiting_requests):
-                self._loop.call_later(_YIELD_S, self._end_slice)
+                self._loop.call_later(_YIELD_S + shedder.strain.pause_s(_YIELD_S), self._end_slice)
             else:
                 self._end_slice()
 
