@@ -1,10 +1,13 @@
 """``Pool`` without HTTP: its checks of arguments, and holds on virtual time."""
 
 import asyncio
-from datetime import datetime
+from datetime import UTC, datetime
+from unittest import mock
 
 import pytest
+from structlog.testing import capture_logs
 
+from actorkit import Rejected
 from actorkit.testing import given
 from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import (
@@ -13,12 +16,13 @@ from examples.capacity_service.domain import (
     InvalidChange,
     PoolChange,
     PoolCreated,
+    PoolNotFound,
     ReservationExpired,
     ReservationNotFound,
     Reserved,
     Terms,
 )
-from examples.capacity_service.entity import Pool
+from examples.capacity_service.entity import Pool, PoolSettings
 
 
 @pytest.mark.parametrize(
@@ -82,6 +86,67 @@ async def test_a_hold_expires_on_time_with_the_units_that_it_has_then(actor_syst
     assert (await source.reservation("released")).status == "released"
     # Reminders and rejected moves take no event number, so tokens and the past agree with the pool's version.
     assert (await system.state_at(Pool, "p", version=last.version)).state.version == last.version
+
+
+async def test_a_write_that_changes_nothing_takes_no_version(actor_system):
+    system = await actor_system(Pool)
+    source = system.get(Pool, "p")
+    target = system.get(Pool, "q")
+    part = "a" * 128
+    with pytest.raises(Rejected):
+        await source.adjust.options(idempotency_key="early")(PoolChange(), if_version=1)
+    await source.change(PoolChange(capacity=9))
+    await target.change(PoolChange(capacity=1))
+    await source.hold(2, part, 60)
+    await source.hold.options(idempotency_key="again")(2, part, 60)
+    with pytest.raises(InsufficientCapacity):
+        await change_reservation(system, "p", part, to_pool_id="q", key="too-large")
+    await change_reservation(system, "p", part, quantity=2, key="same")
+    for key in "ab":
+        await system.atomically(source.confirm(part), source.confirm(part), target.describe(), idempotency_key=key)
+    await source.hold(1, "early", 60)
+    await source.expire("early")  # Its reminder will find nothing to do.
+    await asyncio.sleep(61)
+    moved = await change_reservation(system, "p", part, quantity=1, to_pool_id="q", key="fits")
+    assert moved.versions == {"p": 6, "q": 2}
+    for pool_id, last in moved.versions.items():
+        assert system.view(Pool.availability).select().page().entries[pool_id].version == last
+        for version in range(1, last + 1):
+            assert (await system.state_at(Pool, pool_id, version=version)).state.version == version
+
+
+async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_pool(actor_system):
+    system = await actor_system(Pool)
+    pool = system.get(Pool, "p")
+    await pool.change(PoolChange(capacity=9))
+    await pool.reserve(1, "old")
+    await pool.release("old", None)
+    held = await pool.hold(2, "a", 60)
+    before = await pool.describe()
+    calls = [
+        pool.reserve(1, None),
+        pool.hold(1, "b", 60),
+        pool.reserve_one_of(2, 1, None, 60),
+        pool.confirm("a"),
+        pool.expire("a"),
+        pool.release("a", None),
+        pool.resize("a", 3),
+        pool.move_out("a", None, Terms(2, held.expires_at)),
+        pool.move_in(Terms(1, datetime(2100, 1, 1, tzinfo=UTC))),
+        pool.change(PoolChange(labels={"a": "b"})),
+        pool.adjust(PoolChange(), add_capacity=1, closed=True),
+    ]
+    await asyncio.sleep(1)
+    # With this setting, the commands also forget the old reservation.
+    with capture_logs() as logs, mock.patch.object(Pool, "settings", PoolSettings(released_memory_s=0)):
+        for call in calls:
+            with pytest.raises(PoolNotFound):
+                await system.atomically(call, system.get(Pool, "q").reserve(1, None))
+            assert await pool.describe() == before
+    assert [each for each in logs if each["event"] == "entity.not_undone"] == []
+    assert (await pool.reservation("old")).status == "released"
+    await asyncio.sleep(60)
+    assert (await pool.reservation("a")).status == "expired"
 
 
 def test_an_expired_hold_is_forgotten_after_a_day():
