@@ -14,10 +14,8 @@ __all__ = [
     "UNKNOWN_AGE_MS",
     "AsOf",
     "AvailabilityAnswer",
-    "ChangeAnswer",
     "ConfirmAllAnswer",
     "Confirmation",
-    "HoldAnswer",
     "PoolAnswer",
     "PoolDescription",
     "PoolView",
@@ -80,24 +78,13 @@ class PoolView(Struct, frozen=True, gc=False):
 
 
 class ReserveAnswer(Struct, frozen=True, gc=False):
-    """A granted reservation. A retry of the same reservation gets the same response."""
+    """A granted or changed reservation. Only a hold has `expires_at`. A retry gets the same response."""
 
     reservation_id: ReservationId
     pool_id: PoolId
     quantity: Quantity
     remaining: Count
     version: Version
-
-
-class HoldAnswer(ReserveAnswer, frozen=True, gc=False):
-    """A granted hold, which expires unless it is confirmed."""
-
-    expires_at: datetime
-
-
-class ChangeAnswer(ReserveAnswer, frozen=True, gc=False):
-    """A changed reservation. After a move it has a new id. Only an unconfirmed hold has `expires_at`."""
-
     expires_at: datetime | UnsetType = UNSET
 
 

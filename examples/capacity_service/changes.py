@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from actorkit import ActorSystem, Rejected
 from actorkit.errors import Unavailable
-from examples.capacity_service.answers import ChangeAnswer
+from examples.capacity_service.answers import ReserveAnswer
 from examples.capacity_service.domain import OtherTerms, Terms
 from examples.capacity_service.entity import Pool
 
@@ -24,7 +24,7 @@ __all__ = ["Changed", "change_reservation", "is_from_target"]
 class Changed(NamedTuple):
     """The changed reservation, and the new version of each pool that took part."""
 
-    answer: ChangeAnswer
+    answer: ReserveAnswer
     versions: dict[str, int]
 
 

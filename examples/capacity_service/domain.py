@@ -97,7 +97,7 @@ class InsufficientCapacity(Rejected, code="insufficient-capacity"):
 
 
 class ReservationConflict(Rejected, code="reservation-conflict"):
-    """The client's reservation id was used for another quantity, or only one of the two requests is a hold."""
+    """The client's reservation id was used for another quantity."""
 
 
 class ReservationReleased(Rejected, code="reservation-released"):
@@ -433,13 +433,13 @@ def reserve(
     expires_at: datetime | None = None,
     now: datetime | None = None,
 ) -> Reserved | Held | None:
-    """Grant the quantity, unless this repeats a reservation. For a hold, give ``expires_at`` and ``now``."""
+    """Grant the quantity, unless this repeats a reservation. With ``now``, an overdue hold is not repeated."""
     _check_range("quantity", quantity, 1, QUANTITY_MAX)
     check_exists(state)
     known = state.reservations.get(part)
     if known is not None:
         _check_active(state, known, now)
-        _check_same(state, known, quantity, is_hold=expires_at is not None)
+        _check_same(state, known, quantity)
         return None
     _check_room(state, quantity)
     if _is_full(state, reservations_max, forget_before_us):
@@ -572,14 +572,12 @@ def _check_active(state: PoolState, known: Reservation, now: datetime | None) ->
     raise ReservationExpired("this hold has expired: reserve again under a new id", version=state.version)
 
 
-def _check_same(state: PoolState, known: Reservation, quantity: int, *, is_hold: bool) -> None:
+def _check_same(state: PoolState, known: Reservation, quantity: int) -> None:
     """Reject the second use of a reservation id, unless it is a retry."""
     if known.quantity != quantity:
         raise ReservationConflict(
             f"this reservation_id was used for a quantity of {known.quantity}, not {quantity}", version=state.version
         )
-    if is_hold != (known.hold is not None):
-        raise ReservationConflict("a reservation_id cannot be used both with and without hold_s", version=state.version)
 
 
 def _is_full(state: PoolState, reservations_max: int, forget_before_us: int) -> bool:

@@ -10,9 +10,7 @@ from msgspec import UNSET, Struct
 from actorkit import PersistentActor, by, by_each, by_range, by_window, command, published, query
 from examples.capacity_service import domain
 from examples.capacity_service.answers import (
-    ChangeAnswer,
     Confirmation,
-    HoldAnswer,
     PoolAnswer,
     PoolDescription,
     PoolView,
@@ -20,7 +18,7 @@ from examples.capacity_service.answers import (
     ReservationState,
     ReserveAnswer,
 )
-from examples.capacity_service.domain import PoolChange, PoolEvent, PoolState, Reservation, Terms
+from examples.capacity_service.domain import PoolChange, PoolEvent, PoolState, Terms
 from examples.capacity_service.ids import full_id, made_part
 
 __all__ = ["Pool", "PoolSettings", "describe"]
@@ -60,38 +58,22 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     @command
     def reserve(self, quantity: int, client_part: str | None) -> ReserveAnswer:
         """Reserve units. A client that repeats its own ``client_part`` gets the first reply again."""
-        pool_id = self.entity_id
-        part, granted = self._grant(quantity, client_part)
-        return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version)
+        return self._grant(quantity, client_part)
 
     @command
-    def hold(self, quantity: int, client_part: str | None, hold_s: int) -> HoldAnswer:
+    def hold(self, quantity: int, client_part: str | None, hold_s: int) -> ReserveAnswer:
         """Like ``reserve``, but the units are free again after ``hold_s`` seconds unless the hold is confirmed."""
-        pool_id = self.entity_id
-        now = self.context.now
-        part, granted = self._grant(quantity, client_part, domain.expiry(now, hold_s), now)
-        assert granted.hold is not None
-        return HoldAnswer(
-            full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version, granted.hold.expires_at
-        )
+        return self._grant(quantity, client_part, domain.expiry(self.context.now, hold_s))
 
     @command
-    def reserve_one_of(self, count: int, quantity: int, client_part: str | None, hold_s: int | None) -> ChangeAnswer:
+    def reserve_one_of(self, count: int, quantity: int, client_part: str | None, hold_s: int | None) -> ReserveAnswer:
         """Reserve or hold one of ``count`` items whose idempotency keys are numbered.
 
         A key covers all arguments. So a retry with fewer items is refused, and does not get the replies of other items.
         """
-        pool_id = self.entity_id
-        now = self.context.now
-        expires_at = None
-        if hold_s is not None:
-            expires_at = domain.expiry(now, hold_s)
-        part, granted = self._grant(quantity, client_part, expires_at, now)
-        if granted.hold is not None:
-            expires_at = granted.hold.expires_at
-        return ChangeAnswer(
-            full_id(pool_id, part), pool_id, quantity, granted.remaining, granted.version, expires_at or UNSET
-        )
+        if hold_s is None:
+            return self._grant(quantity, client_part)
+        return self._grant(quantity, client_part, domain.expiry(self.context.now, hold_s))
 
     @command
     def confirm(self, part: str) -> Confirmation:
@@ -121,12 +103,17 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         return self._release(part, quantity)
 
     @command
-    def resize(self, part: str, quantity: int | None) -> ChangeAnswer:
+    def resize(self, part: str, quantity: int | None) -> ReserveAnswer:
         """Let a reservation hold another quantity. A hold keeps its expiry."""
-        event = domain.resize(self.state, self.entity_id, part, quantity, self.context.now)
+        pool_id = self.entity_id
+        state = self.state
+        event = domain.resize(state, pool_id, part, quantity, self.context.now)
         if event is not None:
             self.emit(event)
-        return self._change_answer(part)
+        known = state.reservations[part]
+        return ReserveAnswer(
+            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, known.expires_at or UNSET
+        )
 
     @command
     def move_out(self, part: str, quantity: int | None, terms: Terms) -> ReleaseAnswer:
@@ -135,10 +122,9 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         return self._release(part, None)
 
     @command
-    def move_in(self, terms: Terms) -> ChangeAnswer:
+    def move_in(self, terms: Terms) -> ReserveAnswer:
         """Grant a reservation that another pool releases."""
-        part, _ = self._grant(terms.quantity, None, terms.expires_at, self.context.now)
-        return self._change_answer(part)
+        return self._grant(terms.quantity, None, terms.expires_at)
 
     @query
     def check_exists(self) -> None:
@@ -182,15 +168,17 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         state = self.state
         return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version)
 
-    def _grant(
-        self, quantity: int, part: str | None, expires_at: datetime | None = None, now: datetime | None = None
-    ) -> tuple[str, Reservation]:
+    def _grant(self, quantity: int, part: str | None, expires_at: datetime | None = None) -> ReserveAnswer:
+        pool_id = self.entity_id
         state = self.state
         context = self.context
         if part is None:
             part = made_part(context.new_id())
         else:
             domain.check_id("client_part", part)
+        now = None
+        if part in state.reservations:  # Only a retry needs the time as a datetime, which is slow to build.
+            now = context.now
         event = domain.reserve(
             state,
             part,
@@ -205,7 +193,9 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             if expires_at is not None:
                 # The reminder is committed with the event, so no crash leaves a hold that never expires.
                 self.remind(part, self.expire(part), at=expires_at)
-        return part, state.reservations[part]
+        first = state.reservations[part]
+        first_expiry = UNSET if first.hold is None else first.hold.expires_at
+        return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, first.remaining, first.version, first_expiry)
 
     def _release(self, part: str, quantity: int | None) -> ReleaseAnswer:
         pool_id = self.entity_id
@@ -222,14 +212,6 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
                 self.forget(part)
             self.emit(event)
         return ReleaseAnswer(full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version)
-
-    def _change_answer(self, part: str) -> ChangeAnswer:
-        pool_id = self.entity_id
-        state = self.state
-        known = state.reservations[part]
-        return ChangeAnswer(
-            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, known.expires_at or UNSET
-        )
 
     def _forget_before_us(self, now_us: int) -> int:
         return now_us - int(self.settings.released_memory_s * 1_000_000)

@@ -57,6 +57,7 @@ def test_the_clock_decides_while_the_reminder_is_late():
     late.and_when(lambda pool: pool.resize("a", 1)).rejects(ReservationExpired)
     late.and_when(lambda pool: pool.move_out("a", None, Terms(2, None))).rejects(ReservationExpired)
     late.and_when(lambda pool: pool.hold(2, "a", 60)).rejects(ReservationExpired)
+    late.and_when(lambda pool: pool.reserve(2, "a")).rejects(ReservationExpired)
 
 
 async def test_a_hold_expires_on_time_with_the_units_that_it_has_then(actor_system):

@@ -69,16 +69,21 @@ async def test_a_hold_expires_after_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
-async def test_a_repeated_hold_gets_its_first_answer_and_is_never_taken_for_a_plain_one(service: Client) -> None:
+async def test_a_repeated_id_gets_its_first_answer_with_or_without_hold_s(service: Client) -> None:
     await service.pool()
     first = await service.reserve(reservation_id="a", hold_s=600, key="k")
     assert (await service.reserve(reservation_id="a", hold_s=900)).body == first.body
-    assert (await service.reserve(reservation_id="a")).problem == "reservation-conflict"
+    assert (await service.reserve(reservation_id="a")).body == first.body
+    assert (await look_up(service, "p~a"))["expires_at"] == first.body["expires_at"]
+    assert (await service.reserve(quantity=2, reservation_id="a")).problem == "reservation-conflict"
     assert (await service.reserve(reservation_id="a", key="k")).status == 422
     await change(service, "p~a", quantity=4)
     await confirm(service, "p~a", key="k")
     assert (await service.reserve(reservation_id="a", hold_s=600)).body == first.body
     assert await reserved(service) == 4
+    plain = await service.reserve(reservation_id="b")
+    assert (await service.reserve(reservation_id="b", hold_s=600)).body == plain.body
+    assert "expires_at" not in await look_up(service, "p~b")
 
 
 async def test_holds_are_confirmed_all_or_nothing(service: Client) -> None:

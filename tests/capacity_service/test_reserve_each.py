@@ -112,13 +112,45 @@ async def test_the_requests_key_repeats_all_items_and_refuses_a_part_of_them(tmp
         assert await reserved(service) == 3
 
 
+@pytest.mark.parametrize("count", [1, 2])
+async def test_the_requests_key_with_more_items_reserves_none_of_them_twice(service: Client, count: int) -> None:
+    await service.pool()
+    items = [item()] * count
+    await each(service, *items, key="k")
+    longer = await each(service, item(quantity=2), *items, item(idempotency_key="own"), key="k")
+    assert statuses(longer) == [422] * (count + 1) + [200]
+    assert await reserved(service) == count + 1
+
+
+async def test_items_with_both_kinds_of_key_run_in_order(service: Client) -> None:
+    await service.pool()
+    reply = await each(service, item(idempotency_key="a"), item(), item(idempotency_key="b"), item(), key="k")
+    assert [body["version"] for body in bodies(reply)] == [2, 3, 4, 5]
+
+
+async def test_a_repeated_request_completes_the_items_behind_one_that_timed_out(service: Client) -> None:
+    await service.pool()
+    with commits_held(service), mock.patch.object(ActorSystem, "admit", return_value=0.3):
+        reply = await each(service, item(), item(), key="k")
+    assert [body["retryable"] for body in bodies(reply)] == [True, True]
+    assert statuses(await each(service, item(), item(), key="k")) == [200, 200]
+    assert await reserved(service) == 2
+
+
+async def test_an_invalid_item_fails_alone(service: Client) -> None:
+    await service.pool()
+    wrong: list[Any] = [item(quantity=0), item(other=1), item(".."), {}, None, 7]
+    wrong += [item(idempotency_key=key) for key in ("", "k ", "é", "k" * 129, None)]
+    reply = await each(service, item(), *wrong, item())
+    assert statuses(reply) == [200] + [400] * len(wrong) + [200]
+    assert bodies(reply)[1] == (await service.post("reserve", wrong[0])).body
+    none_valid = await each(service, *wrong)
+    assert (await service.post("availability", {}, token=none_valid.token)).body["pools"][0]["remaining"] == 8
+
+
 async def test_an_invalid_request_reserves_nothing(service: Client) -> None:
     await service.pool()
-    wrong = [item(quantity=0), item(other=1), *(item(idempotency_key=key) for key in ("", "k ", "é", "k" * 129, None))]
-    for one in wrong:
-        reply = await each(service, item(), one)
-        assert reply.problem == "invalid-request"
-        assert "reservations[1]" in reply.body["detail"]
+    assert (await service.post("reserve-each", b'{"reservations": [{"pool_id": "p"}, {]}')).problem == "invalid-request"
     assert (await each(service)).problem == "invalid-request"
     assert (await each(service, *[item()] * (EACH_MAX + 1))).problem == "invalid-request"
     assert await reserved(service) == 0

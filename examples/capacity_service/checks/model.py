@@ -177,7 +177,7 @@ class PoolModel(Model[PoolSeen]):
         known = None if part is None else state.granted.get(part)
         if part is not None and known is not None:
             yield from _too_late(state, known)
-            if known.held and known.quantity == quantity and is_hold == bool(known.hold):
+            if known.held and known.quantity == quantity:
                 yield _Answer(state, _grant(pool_id, part, known))
             elif known.held:
                 yield _rejection(state, "reservation-conflict")

@@ -11,7 +11,6 @@ from msgspec import UNSET, UnsetType
 from actorkit.problems import Problem
 from examples.capacity_service.answers import (
     AvailabilityAnswer,
-    ChangeAnswer,
     ConfirmAllAnswer,
     PoolAnswer,
     PoolDescription,
@@ -33,7 +32,7 @@ from examples.capacity_service.http.requests import (
     ReserveAllRequest,
     ReserveRequest,
 )
-from examples.capacity_service.http.reserve_each import ReserveEachAnswer, ReserveEachRequest
+from examples.capacity_service.http.reserve_each import ReserveEachAnswer, ReserveEachItem, ReserveEachRequest
 from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN
 from examples.capacity_service.http.tokens import TOKEN_PATTERN
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
@@ -102,7 +101,7 @@ _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]]
     ("post", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404)),
     ("post", "/rpc/confirm", ConfirmRequest, ReservationAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/confirm-all", ConfirmAllRequest, ConfirmAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
-    ("post", "/rpc/change", ChangeRequest, ChangeAnswer, (_KEY,), (*_WRITE, 404, 409)),
+    ("post", "/rpc/change", ChangeRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/availability", AvailabilityRequest, AvailabilityAnswer, (_TOKEN,), (*_ANY, 413, 415, 429, 504)),
     # GET /rpc/availability/changes is left out: a tool that calls every route would wait for its endless answer.
     ("get", "/rpc/pools/{pool_id}", None, PoolDescription, (_POOL_ID, *_AT), (*_ANY, 404, 429)),
@@ -116,11 +115,12 @@ _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]]
 @cache
 def document() -> Json:
     """Return the body of ``GET /openapi.json``."""
-    types = {type for call in _CALLS for type in call[2:4] if type is not None} | {ProblemDetails}
+    types = {type for call in _CALLS for type in call[2:4] if type is not None} | {ProblemDetails, ReserveEachItem}
     template = "#/components/schemas/{name}"
     _, schemas = msgspec.json.schema_components(sorted(types, key=str), ref_template=template)
-    # A hold is answered with a subclass of ReserveAnswer. Clients see one type with an optional member.
-    schemas["ReserveAnswer"]["properties"]["expires_at"] = schemas["ChangeAnswer"]["properties"]["expires_at"]
+    # The request accepts any item, because an invalid one has a result of its own.
+    invalid = {"description": "Anything else gets a result with status 400."}
+    schemas["ReserveEachRequest"]["properties"]["reservations"]["items"] = {"anyOf": [_ref(ReserveEachItem), invalid]}
     schemas["ReserveEachResult"]["properties"]["body"] = {"anyOf": [_ref(ReserveAnswer), _ref(ProblemDetails)]}
     paths: Json = {}
     for method, path, body, answer, parameters, statuses in _CALLS:

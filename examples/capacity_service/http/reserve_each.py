@@ -11,14 +11,17 @@ import structlog
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from actorkit import Rejected
+from actorkit.errors import Unavailable
 from actorkit.problems import Problem
+from examples.capacity_service.answers import ReserveAnswer
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http.requests import ReserveRequest, or_none
+from examples.capacity_service.http.requests import Body, ReserveRequest, or_none
 from examples.capacity_service.http.tokens import Token, encode_writes
 
-__all__ = ["EACH_MAX", "Batch", "ReserveEachAnswer", "ReserveEachRequest"]
+__all__ = ["EACH_MAX", "Batch", "ReserveEachAnswer", "ReserveEachItem", "ReserveEachRequest"]
 
 EACH_MAX: Final = 256
+_KEY_REUSED: Final = 422
 
 # A header cannot carry a key with a space at either end, so such an item could not be repeated alone.
 Key = Annotated[str, Meta(pattern=r"^[!-~]([ -~]*[!-~])?\Z", min_length=1, max_length=128)]
@@ -32,10 +35,13 @@ class ReserveEachItem(ReserveRequest, frozen=True, forbid_unknown_fields=True):
     idempotency_key: Key | UnsetType = UNSET
 
 
+_ITEM: Final = Body(ReserveEachItem)
+
+
 class ReserveEachRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """Makes independent reservations. Each succeeds or fails alone, and those of one pool run in order."""
 
-    reservations: Annotated[list[ReserveEachItem], Meta(min_length=1, max_length=EACH_MAX)]
+    reservations: Annotated[list[Raw], Meta(min_length=1, max_length=EACH_MAX)]
 
 
 class ReserveEachResult(Struct, frozen=True, gc=False):
@@ -52,86 +58,143 @@ class ReserveEachAnswer(Struct, frozen=True):
 
 
 class Batch:
-    """The reservations of one request."""
+    """The reservations of one request. Its methods name an item by its index in the request."""
 
     def __init__(
         self,
-        items: Sequence[ReserveEachItem],
+        bodies: Sequence[Raw],
         *,
         request_key: str | None,
         pool: Callable[[str], Pool],
-        check_upgraded: Callable[[], None],
         statuses: Mapping[str, int],
     ) -> None:
         """``request_key`` covers the items that have no key of their own."""
-        self._items = items
         self._request_key = request_key
         self._pool = pool
-        self._check_upgraded = check_upgraded
         self._statuses = statuses
-        self._covered = Counter([item.pool_id for item in items if item.idempotency_key is UNSET])
+        self._items: dict[int, ReserveEachItem] = {}
+        """The valid items."""
+        self._results: dict[int, ReserveEachResult] = {}
+        self._covered = Counter[str]()
         """The number of each pool's items that the request's key covers."""
-        self._covered_so_far = Counter[str]()
-        self._versions = {item.pool_id: 0 for item in items}
+        self._numbers: dict[int, int] = {}
+        """The place of each covered item among those of its pool, from 1."""
+        for index, body in enumerate(bodies):
+            try:
+                item = _ITEM.decode(bytes(body))
+            except Problem as problem:
+                self._results[index] = ReserveEachResult(problem.status, Raw(problem.json()))
+                continue
+            self._items[index] = item
+            if request_key is not None and item.idempotency_key is UNSET:
+                self._covered[item.pool_id] += 1
+                self._numbers[index] = self._covered[item.pool_id]
+        self._versions = {item.pool_id: 0 for item in self._items.values()}
         self.headers: dict[str, str] = {}
         """The headers of the items' problems, such as ``Retry-After``."""
+
+    @property
+    def has_holds(self) -> bool:
+        return any(item.hold_s is not UNSET for item in self._items.values())
 
     @property
     def token(self) -> str:
         """The consistency token for all results."""
         return encode_writes(map(Token._make, self._versions.items()))
 
+    def refuse_newer_commands(self, problem: Problem) -> None:
+        """Fail the items that an older release cannot run."""
+        for index, item in self._items.items():
+            if item.hold_s is not UNSET or self._shares_key(index):
+                self._fail(index, problem)
+
     async def run(self, deadline_s: float) -> ReserveEachAnswer:
-        """Begin all calls, and then collect their results. It never raises, because some items may have been stored."""
-        replies: list[asyncio.Future[Any]] = []
-        for item in self._items:
+        """Run all items. It never raises, because some items may have been stored."""
+        at_once: list[int] = []
+        by_pool: dict[str, list[int]] = {}
+        for index, item in self._items.items():
+            if index in self._results:
+                continue
+            if item.pool_id in by_pool or self._shares_key(index):
+                by_pool.setdefault(item.pool_id, []).append(index)
+            else:
+                at_once.append(index)
+        async with asyncio.TaskGroup() as tasks:
+            for indexes in by_pool.values():
+                tasks.create_task(self._run_sharing_key(indexes, deadline_s))
+            # These calls begin before the tasks do, so each pool gets its items in order.
+            await self._run_at_once(at_once, deadline_s)
+        return ReserveEachAnswer([self._results[index] for index in sorted(self._results)])
+
+    def _shares_key(self, index: int) -> bool:
+        """Return whether the request's key covers both this item and another of its pool."""
+        return index in self._numbers and self._covered[self._items[index].pool_id] > 1
+
+    async def _run_sharing_key(self, indexes: list[int], deadline_s: float) -> None:
+        """Run a pool's first covered item alone, to learn whether the request's key was used with other items.
+
+        If the earlier request had fewer, the last numbered keys are new, and would reserve its items a second time.
+        """
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + deadline_s
+        first, *others = indexes
+        await self._run_at_once([first], deadline_s)
+        left_s = end_s - loop.time()
+        allowed: list[int] = []
+        for index in others:
+            if index in self._numbers and self._results[first].status == _KEY_REUSED:
+                self._results[index] = self._results[first]
+            elif left_s <= 0:
+                self._fail(index, Unavailable(f"pool/{self._items[index].pool_id}", "an earlier item took too long"))
+            else:
+                allowed.append(index)
+        await self._run_at_once(allowed, left_s)
+
+    async def _run_at_once(self, indexes: list[int], deadline_s: float) -> None:
+        """Begin all calls, and then collect their results."""
+        replies: dict[int, asyncio.Future[ReserveAnswer]] = {}
+        for index in indexes:
             try:
-                reply = self._begin(item, deadline_s)
+                replies[index] = self._begin(index, deadline_s)
             except Exception as error:  # noqa: BLE001 - it becomes the item's result
-                reply = asyncio.get_running_loop().create_future()
-                reply.set_exception(error)
-            replies.append(reply)
-        results: list[ReserveEachResult] = []
-        for item, reply in zip(self._items, replies, strict=True):
+                self._fail(index, error)
+        for index, reply in replies.items():
             try:
                 answer = await reply
             except Exception as error:  # noqa: BLE001 - it becomes the item's result
-                results.append(self._failed(item, error))
+                self._fail(index, error)
                 # The traceback refers to this frame, and so would keep the whole batch in a reference cycle.
                 error.__traceback__ = None
             else:
-                self._note_version(item, answer.version)
-                results.append(ReserveEachResult(200, answer))
-        return ReserveEachAnswer(results)
+                self._note_version(answer.pool_id, answer.version)
+                self._results[index] = ReserveEachResult(200, answer)
 
-    def _begin(self, item: ReserveEachItem, deadline_s: float) -> asyncio.Future[Any]:
+    def _begin(self, index: int, deadline_s: float) -> asyncio.Future[ReserveAnswer]:
+        item = self._items[index]
         pool = self._pool(item.pool_id)
         key = None
         if item.idempotency_key is not UNSET:
             key = f"reserve:{item.idempotency_key}"
         elif self._request_key is not None:
-            self._covered_so_far[item.pool_id] += 1
-            key = f"{self._request_key}:{self._covered_so_far[item.pool_id]}"
-            count = self._covered[item.pool_id]
-            if count > 1:
-                self._check_upgraded()
+            key = f"{self._request_key}:{self._numbers[index]}"
+            if self._shares_key(index):
                 one_of = pool.reserve_one_of.options(idempotency_key=key, deadline_s=deadline_s)
-                return one_of.begin(count, *item.arguments(), or_none(item.hold_s))
+                return one_of.begin(self._covered[item.pool_id], *item.arguments(), or_none(item.hold_s))
         if item.hold_s is UNSET:
             return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s).begin(*item.arguments())
-        self._check_upgraded()
         return pool.hold.options(idempotency_key=key, deadline_s=deadline_s).begin(*item.arguments(), item.hold_s)
 
-    def _failed(self, item: ReserveEachItem, error: Exception) -> ReserveEachResult:
+    def _fail(self, index: int, error: Exception) -> None:
+        item = self._items[index]
         is_keyed = item.idempotency_key is not UNSET or self._request_key is not None
         problem = Problem.of(error, statuses=self._statuses, keyed=is_keyed)
         if problem.status == 500:
             _log.error("http.internal_error", path="/rpc/reserve-each", exc_info=error)
         if isinstance(error, Rejected):
-            self._note_version(item, error.details.get("version", 0))
+            self._note_version(item.pool_id, error.details.get("version", 0))
         self.headers.update(problem.headers)
-        return ReserveEachResult(problem.status, Raw(problem.json()))
+        self._results[index] = ReserveEachResult(problem.status, Raw(problem.json()))
 
-    def _note_version(self, item: ReserveEachItem, version: int) -> None:
+    def _note_version(self, pool_id: str, version: int) -> None:
         # A repeated item has the version of its first answer, which may be older than that of an earlier item.
-        self._versions[item.pool_id] = max(self._versions[item.pool_id], version)
+        self._versions[pool_id] = max(self._versions[pool_id], version)

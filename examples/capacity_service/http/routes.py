@@ -299,7 +299,6 @@ class Calls:
     async def reserve_each(self, request: web.Request) -> web.Response:
         items = (await self._read(request, _RESERVE_EACH)).reservations
         key = _key(request, "reserve-each")
-        batch = Batch(items, request_key=key, pool=self._pool, check_upgraded=self.check_upgraded, statuses=STATUSES)
         left_s = request[_LEFT_S]
         # Each item counts as a request. The middleware has counted and admitted one.
         further = len(items) - 1
@@ -310,9 +309,14 @@ class Calls:
                 raise _too_many_requests()
             if further:
                 left_s = await self._system.admit(deadline_s=left_s, weight=further)
-            # Beside an old node, the batch refuses each hold alone.
-            if any(item.hold_s is not UNSET for item in items) and not self._upgrade.has_old_members():
-                left_s = await self._upgrade.lock_out_old_releases(left_s)
+            batch = Batch(items, request_key=key, pool=self._pool, statuses=STATUSES)
+            try:
+                self.check_upgraded()
+            except Problem as problem:
+                batch.refuse_newer_commands(problem)
+            else:
+                if batch.has_holds:
+                    left_s = await self._upgrade.lock_out_old_releases(left_s)
             answer = await batch.run(left_s)
         finally:
             traffic.in_progress -= further

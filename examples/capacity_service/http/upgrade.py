@@ -31,12 +31,12 @@ class Upgrade:
         self._locked_in: int | None = None
         """The generation of the journal that has the lock. A fail-over or a restore begins another, and may lose it."""
 
-    def has_old_members(self) -> bool:
+    def _has_old_members(self) -> bool:
         return any(_SUPPORTS not in member.supports for member in self._system.members)
 
     def check(self) -> None:
         """Raise ``Problem`` while an older node is a member."""
-        if self._locked_in != self._system.store.generation and self.has_old_members():
+        if self._locked_in != self._system.store.generation and self._has_old_members():
             detail = "A node of an older release is running. Send this request again after the deploy."
             raise Problem(503, "unavailable", detail, retryable=True)
 
