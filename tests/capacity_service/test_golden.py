@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from examples.capacity_service.domain import (
@@ -40,3 +42,15 @@ def test_pools_of_earlier_programs_are_read(golden_events: Callable[..., Any]) -
         PoolOpened(),
     ]
     golden_events(Pool, "golden/pool.json", history)
+
+
+def test_the_golden_pool_of_the_first_release_keeps_its_state(
+    golden_events: Callable[..., Any], tmp_path: Path
+) -> None:
+    tests = Path(__file__).parent.parent
+    file = json.loads((tests / "compatibility/programs/pool.json").read_bytes())
+    # A reservation has since gained two fields, and a golden file needs an example of each newer event.
+    file["histories"][0]["state"]["reads_as"]["reservations"]["a"] += [None, None]
+    file["histories"] += json.loads((tests / "capacity_service/golden/pool.json").read_bytes())["histories"]
+    (tmp_path / "pool.json").write_text(json.dumps(file))
+    golden_events(Pool, tmp_path / "pool.json", [])

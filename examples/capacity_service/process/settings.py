@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import tomllib
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
+from examples.capacity_service.options import Seconds
 from examples.capacity_service.process.files import read_text
 
 __all__ = ["Address", "NodeSettings", "Seconds", "option", "parse_address", "read_config"]
@@ -60,16 +60,6 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
-
-
-class Seconds(click.FloatRange):
-    """A duration. Unlike click's own range, it refuses NaN."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        seconds = super().convert(value, param, ctx)
-        if math.isnan(seconds):
-            self.fail(f"expected a number of seconds, not {value}", param, ctx)
-        return seconds
 
 
 def parse_address(context: click.Context, param: click.Parameter, value: object) -> Address | None:

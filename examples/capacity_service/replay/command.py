@@ -25,7 +25,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from examples.capacity_service.http.requests import ITEMS_MAX
-from examples.capacity_service.process.settings import Seconds
+from examples.capacity_service.options import Seconds
 from examples.capacity_service.replay.bookings import (
     CapacityRule,
     Command,
