@@ -223,6 +223,14 @@ class Union:
         return set[str]().union(*[part.unordered() for part in self._parts])
 
 
+class _WindowCandidates(Union):
+    """The keys whose window may overlap that of a query. The conditions on its start and end decide."""
+
+    def __init__(self, spans: _KeysInSpans, has: Callable[[str], bool]) -> None:
+        super().__init__([spans], has)
+        self.spans = spans
+
+
 class Listed:
     """The keys that a query lists with ``ids=``. ``size`` also counts those without an entry."""
 
@@ -820,7 +828,7 @@ class Indexes(Generic[V]):
         if self._windows:
             candidates = self._overlapping(matches)
             if candidates is not None:
-                return [*matches, Union([candidates], self._entries.__contains__)]
+                return [*matches, _WindowCandidates(candidates, self._entries.__contains__)]
         return matches
 
     def _matches(self, field: str, terms: frozenset[Any]) -> Matches:
@@ -846,6 +854,18 @@ class Indexes(Generic[V]):
             for term in terms_of(getattr(entries[key].value, by)):
                 groups.setdefault(term, []).append(key)
         return groups
+
+    def first_keys(self, wanted: int, matches: list[Matches]) -> Iterator[str]:
+        """Like ``keys_after(None, matches)``, but a range also leaves out keys. It can do so only from the start."""
+        sources = [each for each in matches if isinstance(each, _Keys | _KeysInSpans)]
+        windows = [each.spans for each in matches if isinstance(each, _WindowCandidates)]
+        best = min([*sources, *windows], key=lambda each: each.steps(), default=None)
+        # If another condition has fewer keys, as a list of ids may, sorting the range would be wasted.
+        if not isinstance(best, _KeysInSpans) or any(each.size < best.size for each in matches):
+            return self.keys_after(None, matches)
+        if best.size * _SCANNED_PER_RESULT > len(self._entries):
+            return iter(_switching(self._order, _SCANNED_PER_RESULT * wanted, lambda: best.in_order(wanted)))
+        return iter(best.in_order(wanted))
 
     def keys_after(self, key: str | None, matches: list[Matches]) -> Iterator[str]:
         """Iterate in order over the keys above ``key``. Some that are not among the ``matches`` may be left out."""

@@ -151,7 +151,11 @@ class Search:
         return found
 
     def _by_key(self, wanted: int, after: str | None, matches: list[Matches]) -> list[str]:
-        found = self._walk(wanted, self._indexes.keys_after(after, matches), matches)
+        if after is None and matches:
+            keys = self._indexes.first_keys(wanted, matches)
+        else:
+            keys = self._indexes.keys_after(after, matches)
+        found = self._walk(wanted, keys, matches)
         if found is None:
             found = heapq.nsmallest(wanted, (key for key in self._matching(matches) if after is None or key > after))
         return found

@@ -164,7 +164,10 @@ def quick_polls(monkeypatch):
 
 
 def record_of(version):
-    fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=tuple(SUPPORTED.values())))
+    supports = tuple(SUPPORTED.values())
+    if version == "0.4.0":
+        supports = (SUPPORTED["compact_transactions"],)
+    fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=supports))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))
 
 
