@@ -139,7 +139,7 @@ class ViewInputs:
             self._uses_decimals = True
         elif issubclass(cls, type):
             if self._walk.is_own(obj.__module__):
-                self._watch_members(vars(obj))
+                self._watch_members(obj.__dict__)
             elif obj.__module__ != "builtins" and obj is not UUID:
                 self._check_library(obj.__module__, obj.__qualname__)
         elif self._walk.is_own(cls.__module__):
@@ -213,11 +213,11 @@ class ViewInputs:
                 self._check_constant(name, each)
         elif issubclass(cls, Enum):
             self._check_constant(name, value.value)
-            self._watch_members(vars(value))
+            self._watch_members(value.__dict__)
         elif cls is ModuleType and not self._walk.is_own(value.__name__):
             self._check_library(value.__name__, "")
         elif cls is ModuleType and "__getattr__" not in vars(value):
-            self._watch_members(vars(value))
+            self._watch_members(value.__dict__)
         elif all(self._walk.is_own(base.__module__) or base in msgspec.Struct.__mro__ for base in cls.__mro__):
             self._watch_attributes(value)
         else:

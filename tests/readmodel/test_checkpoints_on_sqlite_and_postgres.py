@@ -13,6 +13,8 @@ from click.testing import CliRunner
 from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
 from actorkit.readmodel import checkpoint_rows
+from examples.capacity_service.domain import PoolChange
+from examples.capacity_service.entity import Pool
 from tests.readmodel.rooms import IDS, RoomWithoutView, book, booked, started
 from tests.support.partitions import journal_in_schemas
 
@@ -134,6 +136,19 @@ async def test_a_change_after_the_checkpoint_is_found_in_the_archive(url, tmp_pa
     async with started(url) as (system, replayed):
         assert booked(system) == expected
         assert replayed == 2
+
+
+@pytest.mark.thorough
+async def test_the_capacity_service_starts_without_a_replay(file, monkeypatch):
+    monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
+    url = f"sqlite:///{file}"
+    async with started(url, Pool, shards=4) as (system, _):
+        await system.get(Pool, "p").change(PoolChange(capacity=10))
+        await system.get(Pool, "p").reserve(3, None)
+    async with started(url, Pool) as (system, replayed):
+        assert system.view(Pool.availability).items()["p"].value.remaining == 7
+        assert replayed == 0
+    await tool("stats", url)
 
 
 KILLED = """
