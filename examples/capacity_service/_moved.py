@@ -45,6 +45,9 @@ def moved_names(old: str) -> Callable[[str], object]:
     new = _PREFIX + MOVED[short]
 
     def get(name: str) -> object:
+        if name == "__all__":
+            names = vars(import_module(new))
+            return names.get("__all__") or [each for each in names if not each.startswith("_")]
         # Python asks a package for a submodule before it imports one.
         if name.startswith("_") or (short in _PACKAGES and find_spec(f"{old}.{name}")):
             raise AttributeError(f"module {old!r} has no attribute {name!r}")

@@ -18,3 +18,13 @@ def test_an_old_path_gives_the_same_objects_and_warns(old, new):
         with pytest.warns(DeprecationWarning, match=f"use {now.__name__}.{name}"):
             assert getattr(before, name) is getattr(now, name)
     assert not hasattr(before, "no_such_name")
+
+
+@pytest.mark.parametrize(("old", "new"), MOVED.items())
+def test_an_old_path_exports_the_same_names(old, new):
+    before = {}
+    now = {}
+    with pytest.warns(DeprecationWarning, match="0.5.0"):
+        exec(f"from examples.capacity_service.{old} import *", before)
+    exec(f"from examples.capacity_service.{new} import *", now)
+    assert before == now
