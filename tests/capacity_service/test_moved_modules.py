@@ -27,4 +27,5 @@ def test_an_old_path_exports_the_same_names(old, new):
     with pytest.warns(DeprecationWarning, match="0.5.0"):
         exec(f"from examples.capacity_service.{old} import *", before)
     exec(f"from examples.capacity_service.{new} import *", now)
+    del before["__warningregistry__"]
     assert before == now
