@@ -192,7 +192,8 @@ class Copy:
             self._whole = None
         values = self._decode(update)
         self._clocks |= dict.fromkeys(values, update.last)
-        if not update.first:
+        # A whole copy has no tombstones, and a mirror does not report a key that one update both adds and removes.
+        if not update.first or self.mirror is not None:
             self._horizon = update.last
         self.clock = update.last
         changed = self._store(values)

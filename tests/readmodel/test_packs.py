@@ -203,6 +203,23 @@ def test_each_copy_is_a_past_state_of_its_writer_in_any_form_and_by_any_route(st
             copies.hand_over(target, 0)
 
 
+@pytest.mark.parametrize("is_handed_over", [False, True])
+def test_a_copy_passes_on_the_removal_of_a_key_that_its_mirror_has_never_shown(is_handed_over):
+    copies = Copies()
+    copies.mirror(0, 0)
+    copies.pull(1, 0)
+    copies.put("brief", 0)
+    copies.pull(2, 0)
+    copies.remove("brief", 0)
+    copies.pull(1, 0)
+    copies.mirror(1, 0)
+    copies.pull(1, 0)
+    if is_handed_over:
+        copies.hand_over(1, 0)
+    copies.pull(2, 1)
+    assert copies.catalogs[2].replica(0).entries == {}
+
+
 def test_removed_keys_leave_a_bounded_number_of_tombstones():
     copies = Copies()
     for key in range(300):
