@@ -19,6 +19,8 @@ from actorkit.readmodel.catalog import Catalog
 
 ASK_S: Final = 0.005
 """The shortest interval between two requests to one owner."""
+_HASTENED_TICKS: Final = 10
+"""After this many intervals, an owner has usually flushed by itself."""
 
 
 @dataclass(eq=False)
@@ -39,6 +41,8 @@ class Freshness:
         self._waiting_max = waiting_max
         self._loop = asyncio.get_running_loop()
         self._awaited: dict[int, _Awaited] = {}
+        self._hastened: dict[int, tuple[float, int]] = {}
+        """The shards from ``hasten``, each with its ``since_s`` and the number of ticks that are left."""
         self._readers = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -64,11 +68,23 @@ class Freshness:
             self._ask_owners(shards)
             await self._advance_of(shards[0])
 
+    def hasten(self, shard: int, since_s: float) -> None:
+        """Ask the shard's owner to flush, without waiting for it."""
+        if self._catalog.sure_s(shard) > since_s:
+            return
+        self._ask_owners([shard])
+        # No request leaves if the owner has just been asked, so the ticks try again.
+        self._hastened[shard] = since_s, _HASTENED_TICKS
+        self._start_ticking()
+
+    def _start_ticking(self) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(ASK_S, self._tick)
+
     async def _advance_of(self, shard: int) -> None:
         awaited = self._awaited.setdefault(shard, _Awaited(self._catalog.sure_s(shard)))
         awaited.readers += 1
-        if self._timer is None:
-            self._timer = self._loop.call_later(ASK_S, self._tick)
+        self._start_ticking()
         try:
             await awaited.advanced.wait()
         finally:
@@ -82,9 +98,14 @@ class Freshness:
                 awaited.advanced.set()
 
     def _tick(self) -> None:
-        self._ask_owners(self._awaited)
+        self._hastened = {
+            shard: (since_s, ticks - 1)
+            for shard, (since_s, ticks) in self._hastened.items()
+            if ticks and self._catalog.sure_s(shard) < since_s
+        }
+        self._ask_owners([*self._awaited, *self._hastened])
         self.check()
-        if self._awaited:
+        if self._awaited or self._hastened:
             self._timer = self._loop.call_later(ASK_S, self._tick)
         else:
             self._timer = None

@@ -262,7 +262,11 @@ class ReadModel:
             require=partial(self._require, entity_type.name, published.name),
             connection=self.connection,
             is_starting=self._is_starting,
+            hasten=partial(self._hasten, entity_type.name),
         )
+
+    def _hasten(self, type: str, id: str) -> None:
+        self.replicator.freshness.hasten(shard_of(f"{type}/{id}", self._store.shards), self._clock.lease_s())
 
     def _is_starting(self) -> bool:
         """Return whether the views are still loading, in the node's first seconds and without a known outage."""

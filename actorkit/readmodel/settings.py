@@ -10,7 +10,7 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
 
     flush_s: float = 0.01
     """How long a node collects changes to its views before it sends them to the other nodes. After a quiet period, or
-    for a reader with a write token, it sends them at once. In a busy cluster the time grows up to fivefold, but not
+    for a reader of its own writes, it sends them at once. In a busy cluster the time grows up to fivefold, but not
     beyond 50 ms. With more than ten peers, it then grows in proportion to their number.
     """
     round_s: float = 0.25

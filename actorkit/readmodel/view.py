@@ -59,13 +59,14 @@ class View(Generic[V]):
         partly_caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
         connection: Connection | None = None,
         is_starting: Callable[[], bool] = lambda: False,
+        hasten: Callable[[str], None] = lambda id: None,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
         ``check`` raises ``RuntimeError`` outside the system's event loop. In another thread, entries could change
         during a search, and a waiter would never be woken. ``look_up(id)`` finds out from the journal whether an
         entity that the map does not know is deleted. ``require(ids)`` raises if an outage hides one of these entities,
-        or any if ``ids`` is ``None``.
+        or any if ``ids`` is ``None``. ``hasten(id)`` asks the entity's owner to send its changes at once.
         """
         self._values = values
         self._plain_name = name
@@ -73,6 +74,7 @@ class View(Generic[V]):
         self._incomplete = incomplete
         self._is_starting = is_starting
         self._look_up = look_up
+        self._hasten = hasten
         self._caught_up = caught_up
         self._partly_caught_up = partly_caught_up or caught_up
         self._guards = Guards(self._name, values, connection or Connection(), check, require or _require_nothing)
@@ -88,6 +90,7 @@ class View(Generic[V]):
             self._guards.check_loop,
             incomplete=self._incomplete,
             look_up=self._look_up,
+            hasten=self._hasten,
             caught_up=self._partly_caught_up,
             connection=self._guards.connection,
         )
@@ -369,6 +372,7 @@ class View(Generic[V]):
         seen = asyncio.Event()
         self._values.when(id, version, seen.set)
         try:
+            self._hasten(id)
             async with asyncio.timeout(deadline_s):
                 await self._look_up_until(seen, id, min(_LOOK_UP_FIRST_S, deadline_s / 2))
         except TimeoutError:

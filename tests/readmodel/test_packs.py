@@ -15,6 +15,7 @@ from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Update
 from actorkit.readmodel.flush_pace import FlushPace
 from actorkit.readmodel.messages import DigestRequest, Updates, Want
+from actorkit.readmodel.replicator import Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import Tables
 from actorkit.readmodel.value_versions import value_version_of, versioned
@@ -241,30 +242,42 @@ def test_the_flush_interval_grows_with_the_load_up_to_its_bound(flush_s, rate, p
     assert pace.interval_s(peers) == pace.calm_s(peers)
 
 
-async def test_a_busy_cluster_flushes_less_often_except_for_a_reader_with_a_token(simulated_cluster, monkeypatch):
+async def test_a_busy_cluster_flushes_less_often_except_for_a_reader_that_waits(simulated_cluster, monkeypatch):
     monkeypatch.setattr(flush_pace, "_CALM_PER_S", 2.0)
     cluster = await stocked(simulated_cluster, 2)
     node = next(each for each in running(cluster) if not each.system.region.shard_of("item/i0").direct)
 
-    async def longest_wait_s(writes, *, has_token):
+    async def longest_wait_s(writes, means):
         view = node.system.view(Item.units)
         waits_s = []
         for _ in range(writes):
             with actorkit.writes() as written:
                 version = await node.system.get(Item, "i0").stock(1)
             began_s = now()
-            if has_token:
+            if means == "token":
                 await view.caught_up(written.token)
-            else:
+            elif means == "version":
                 await view.wait_for("i0", version=version, deadline_s=1)
+            else:
+                while view.get("i0").version < version:
+                    await asyncio.sleep(0.001)
             assert view.get("i0").version == version
             waits_s.append(now() - began_s)
         return max(waits_s)
 
-    assert 0.03 < await on(node, longest_wait_s(30, has_token=False)) < 0.055
-    assert await on(node, longest_wait_s(30, has_token=True)) < 0.012
+    assert 0.03 < await on(node, longest_wait_s(30, "polling")) < 0.055
+    assert await on(node, longest_wait_s(30, "token")) < 0.012
+    assert await on(node, longest_wait_s(30, "version")) < 0.012
     await asyncio.sleep(1)
-    assert await on(node, longest_wait_s(1, has_token=False)) < 0.003
+    assert await on(node, longest_wait_s(1, "polling")) < 0.003
+
+
+async def test_a_long_wait_for_a_version_does_not_keep_asking_the_owner(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 2)
+    node = next(each for each in running(cluster) if not each.system.region.shard_of("item/i0").direct)
+    with patch.object(Replicator, "_flush_for_reader") as asked, pytest.raises(TimeoutError):
+        await on(node, node.system.view(Item.units).wait_for("i0", version=99, deadline_s=1))
+    assert asked.call_count == 1
 
 
 @pytest.mark.thorough
