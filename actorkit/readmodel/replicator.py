@@ -35,6 +35,9 @@ from actorkit.remoting.remoting import Remoting
 _log = structlog.get_logger("actorkit.readmodel")
 _SENT_AFTER_S: Final = 0.002
 """Remoting writes a message within a few turns of the loop, which usually take less than this."""
+_MIRRORED_KEYS: Final = 4_000
+_MIRRORING_PAUSE_S: Final = 0.01
+"""A node starts or ends the mirrors of ``_MIRRORED_KEYS`` keys, and then pauses. That paces its peers' work too."""
 _AGE_KEPT_S: Final = 0.05
 _LOG_INTERVAL_S: Final = 60.0
 _HAND_OFF_DELAY_MAX_S: Final = 60.0
@@ -141,6 +144,7 @@ class Replicator:
         self._copying: dict[str, tuple[int, float]] = {}
         """The peers for which hand-offs wait, each with its progress and the time at which that last grew."""
         self._flush_timer: asyncio.Handle | None = None
+        self._mirroring_timer: asyncio.Handle | None = None
         self._flush_due_s = 0.0
         self._pace = FlushPace(settings.flush_s, self._loop.time())
         self._flushed_s = float("-inf")
@@ -162,6 +166,7 @@ class Replicator:
 
     async def stop(self) -> None:
         """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
+        self._stop_switching_mirrors()
         self._flush_now()
         await self._tasks.close()
         # Peers may still ask for documents, and a pause would begin another task.
@@ -182,8 +187,7 @@ class Replicator:
         had_legacy_members = bool(self._core.legacy)
         self._core.legacy = legacy
         if bool(legacy) != had_legacy_members:
-            for shard in range(self.catalog.shards):
-                self._mirror_for_legacy_members(shard)
+            self._switch_mirrors(0)
         had_older_members = self.has_older_members
         self._core.older = older
         if older and not had_older_members:
@@ -208,10 +212,29 @@ class Replicator:
                 self.catalog.put(shard, without_identity(key), data)
             self._flush_later(shard)
 
-    def _mirror_for_legacy_members(self, shard: int) -> None:
+    def _switch_mirrors(self, first_shard: int) -> None:
+        """Start or end the mirrors of the shards from ``first_shard`` on, in slices."""
+        self._stop_switching_mirrors()
+        keys = 0
+        for shard in range(first_shard, self.catalog.shards):
+            if keys >= _MIRRORED_KEYS:
+                self._mirroring_timer = self._loop.call_later(_MIRRORING_PAUSE_S, self._switch_mirrors, shard)
+                return
+            if self._mirror_for_legacy_members(shard):
+                keys += len(self.catalog.replica(shard).entries)
+
+    def _stop_switching_mirrors(self) -> None:
+        if self._mirroring_timer is not None:
+            self._mirroring_timer.cancel()
+            self._mirroring_timer = None
+
+    def _mirror_for_legacy_members(self, shard: int) -> bool:
+        """Return whether the shard's mirror had to start or end."""
         document = self.catalog.written_here(shard)
-        if document is not None and document.keep_mirror(is_needed=bool(self._core.legacy)):
-            self._flush_later(shard)
+        if document is None or not document.keep_mirror(is_needed=bool(self._core.legacy)):
+            return False
+        self._flush_later(shard)
+        return True
 
     def _repeat_for_older_members(self, shard: int) -> None:
         """Add each value under its former key. Release 0.3.0 cannot compute a view that the shard's owner lacks."""

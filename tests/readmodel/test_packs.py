@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import actorkit
-from actorkit.readmodel import documents, flush_pace
+from actorkit.readmodel import documents, flush_pace, replicator
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Update
 from actorkit.readmodel.flush_pace import FlushPace
@@ -20,8 +20,9 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import Tables
 from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
-from tests.readmodel.shop import Item, now, on, running, shown, stocked
+from tests.readmodel.shop import IDS, Item, now, on, running, shown, stock_all, stocked
 from tests.readmodel.village import GENERATION, Village
+from tests.support.waiting import until
 
 
 def started(nodes, shards, **settings):
@@ -270,6 +271,34 @@ async def test_a_busy_cluster_flushes_less_often_except_for_a_reader_that_waits(
     assert await on(node, longest_wait_s(30, "version")) < 0.012
     await asyncio.sleep(1)
     assert await on(node, longest_wait_s(1, "polling")) < 0.003
+
+
+async def test_mirrors_start_and_end_in_slices_while_an_older_member_comes_and_goes(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(replicator, "_MIRRORED_KEYS", 1)
+    with patch.object(Replicator, "start", autospec=True, side_effect=Replicator.start) as start:
+        cluster = await stocked(simulated_cluster, 2)
+    owner, peer = (call.args[0] for call in start.call_args_list)
+    owned = owner.catalog.current()
+    assert len(owned) > 1
+
+    def mirrors(node):
+        return sum(node.catalog.replica(shard).document.mirror is not None for shard in owned)
+
+    def set_legacy(*addresses):
+        owner.set_peers(list(owner._core.peers), legacy=addresses)
+
+    for _ in range(3):
+        set_legacy("old")
+        assert mirrors(owner) == 1
+        set_legacy()
+        set_legacy("old")
+        await stock_all(cluster, IDS)
+        await until(lambda: mirrors(peer) == len(owned))
+        set_legacy()
+        assert mirrors(owner) == len(owned) - 1
+        await stock_all(cluster, IDS)
+        await until(lambda: mirrors(peer) == 0)
+    await until(lambda: all(shown(node) == dict.fromkeys(IDS, 7) for node in running(cluster)))
 
 
 async def test_a_long_wait_for_a_version_does_not_keep_asking_the_owner(simulated_cluster):
