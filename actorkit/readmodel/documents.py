@@ -383,6 +383,13 @@ class Document(Copy):
             return None
         if self._is_marker_due:
             self._write_marker()
+        values = self._changes_since(first)
+        return Update(self.shard, self.epoch, self.rotation, first, self.clock, b"", None, None, values)
+
+    def _changes_since(self, first: int) -> dict[str, bytes]:
+        # Only the changes of this tenure are in the order of their clocks. They follow all inherited keys.
+        if first < self.base.clock:
+            return super()._changes_since(first)
         values: dict[str, bytes] = {}
         held = self._values
         for key, clock in reversed(self._clocks.items()):
@@ -391,7 +398,7 @@ class Document(Copy):
             values[key] = held.get(key, REMOVED)
         if len(values) > 1:
             values = dict(reversed(values.items()))
-        return Update(self.shard, self.epoch, self.rotation, first, self.clock, b"", None, None, values)
+        return values
 
     def missing(self, known: Version) -> Update | None:
         if self._is_marker_due:
