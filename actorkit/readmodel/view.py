@@ -59,7 +59,7 @@ class View(Generic[V]):
         partly_caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
         connection: Connection | None = None,
         is_starting: Callable[[], bool] = lambda: False,
-        hasten: Callable[[str], None] = lambda id: None,
+        hasten: Callable[[str], None] = lambda entity_id: None,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 

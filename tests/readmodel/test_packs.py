@@ -269,12 +269,14 @@ async def test_mirrors_start_and_end_in_slices_while_an_older_member_comes_and_g
     owner, peer = (call.args[0] for call in start.call_args_list)
     owned = owner.catalog.current()
     assert len(owned) > 1
+    # The cluster's own list of members has no older one.
+    monkeypatch.setattr(owner, "set_peers", lambda *args, **kwargs: None)
 
     def mirrors(node):
         return sum(node.catalog.replica(shard).document.mirror is not None for shard in owned)
 
     def set_legacy(*addresses):
-        owner.set_peers(list(owner._core.peers), legacy=addresses)
+        Replicator.set_peers(owner, list(owner._core.peers), legacy=addresses)
 
     for _ in range(3):
         set_legacy("old")
