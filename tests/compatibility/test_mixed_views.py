@@ -1,5 +1,6 @@
 """Views in a cluster of release 0.4.0 and the working tree, whose applications compute different values."""
 
+import asyncio
 import inspect
 from contextlib import AsyncExitStack
 from functools import partial
@@ -7,6 +8,7 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem
+from actorkit.readmodel import replicator
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release
 from tests.compatibility.mixed_calls import call_old, id_on, shows
@@ -71,3 +73,44 @@ async def test_an_older_node_joins_nodes_that_send_packs_and_takes_over_from_the
             assert two.read_model.counters.updates_refused == 0
         await call_old(node, shared_tills.transfer, "key", "t0", "t1", 1)
         await shows(viewed_on_old, dict.fromkeys(ids, 2) | {"t0": 1, "t1": 3})
+
+
+@pytest.mark.long
+async def test_an_older_node_joins_and_leaves_repeatedly_under_writes(tmp_path, monkeypatch):
+    monkeypatch.setattr(replicator, "_MIRRORED_KEYS", 1)
+    url = f"sqlite:///{tmp_path}/journal.db"
+    release = unpack_release("0.4.0", tmp_path / "0.4.0")
+    cents = {f"t{number}": 0 for number in range(30)}
+
+    async def write_during(change):
+        changing = asyncio.ensure_future(change)
+        while not changing.done():
+            await fill_all()
+        await fill_all()
+        for system in (one, two):
+            await shows(partial(viewed, system), cents)
+        return await changing
+
+    async def fill_all():
+        for id in cents:
+            await one.get(SharedTill, id).fill(1)
+            cents[id] += 1
+
+    def has_no_mirrors():
+        catalogs = [system.read_model.replicator.catalog for system in (one, two)]
+        return not any(each.replica(shard).document.mirror for each in catalogs for shard in range(SHARDS))
+
+    async with (
+        ActorSystem(url, name="one", shards=SHARDS, settings=SETTINGS) as one,
+        ActorSystem(url, name="two", shards=SHARDS, settings=SETTINGS) as two,
+        AsyncExitStack() as old_nodes,
+    ):
+        await until(lambda: two.ready is None)
+        for _ in range(3):
+            node = await write_during(old_nodes.enter_async_context(old(release, inspect.getsource(shared_tills), url)))
+            assert node.ready, node.said
+            await shows(partial(call_old, node, viewed), cents)
+            await write_during(old_nodes.aclose())
+            await write_during(until(has_no_mirrors))
+        assert one.read_model.counters.updates_refused == 0
+        assert two.read_model.counters.updates_refused == 0
