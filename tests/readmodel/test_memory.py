@@ -107,12 +107,15 @@ def visits(container):
 
 @pytest.mark.parametrize("cls", [Record, Data])
 def test_the_collector_skips_entries_and_indexes_and_keeps_its_settings(cls):
-    settings = (gc.get_threshold(), gc.get_freeze_count(), gc.isenabled())
+    settings = (gc.get_threshold(), gc.isenabled())
+    frozen = gc.get_freeze_count()
     values = filled(cls, 2_000)
     assert not any(gc.is_tracked(entry) or gc.is_tracked(entry.value) for entry in values.entries.values())
     # One visit for the dict of entries, and since Python 3.14 one for the dict of the range index.
     assert visits(values) < 2.5 * 2_000
-    assert (gc.get_threshold(), gc.get_freeze_count(), gc.isenabled()) == settings
+    assert (gc.get_threshold(), gc.isenabled()) == settings
+    # Frozen objects of earlier tests may have been freed meanwhile.
+    assert gc.get_freeze_count() <= frozen
 
 
 @pytest.mark.thorough
