@@ -1,6 +1,7 @@
 """The loads of ``bench.views.scaling``. Each runs in a process of its own, with the packages of the measured checkout.
 
 All nodes share that process and a virtual clock, so a load is the same on any machine. There are no sockets.
+A write is a reservation in a pool of the capacity service, whose view has eight fields and four indexes.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable
+from datetime import UTC, datetime
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -26,29 +28,43 @@ from actorkit.persistence import published
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
 from bench.views.network import DEFAULT_SHARDS, Network, Node, nodes_of
-from bench.views.shown import CAPACITY, Availability, Shown, pools_of
+from bench.views.shown import pools_of
+from examples.capacity_service.answers import PoolView
+from examples.capacity_service.domain import PoolChange
+from examples.capacity_service.entity import Pool
 from tests.costs.counting import counted_calls
 
 _STEP_S = 0.001
+_CAPACITY = 10**9
+_STARTS_AT = datetime(2030, 1, 1, tzinfo=UTC)
+_ENDS_AT = datetime(2030, 1, 2, tzinfo=UTC)
+_COUNTED = ("actorkit", "pycrdt", "examples")
 
 
 def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAULT_SHARDS) -> dict[str, float]:
-    """Count the Python calls of whole nodes for one command. The commands arrive at random nodes, for two seconds."""
+    """Count the Python calls of whole nodes for one reservation. They arrive at random nodes, for two seconds."""
     clusters = SimulatedClusters(1)
     random = Random(1)
     ids = pools_of(entities)
 
-    async def send(node: Any, chosen: list[str]) -> None:
+    def create(pool: Any) -> Any:
+        return pool.change(PoolChange(capacity=_CAPACITY, region="r1", starts_at=_STARTS_AT, ends_at=_ENDS_AT))
+
+    def reserve(pool: Any) -> Any:
+        return pool.reserve(1, f"{random.getrandbits(128):032x}")
+
+    async def send(node: Any, command: Callable[[Any], Any], chosen: list[str]) -> None:
         begun = []
         for id in chosen:
-            begun.append(asyncio.ensure_future(node.system.get(Shown, id).take(1)))
+            begun.append(asyncio.ensure_future(command(node.system.get(Pool, id))))
             await asyncio.sleep(random.expovariate(rate / nodes))
         await asyncio.gather(*begun)
 
-    async def load(members: list[Any], chosen: list[str]) -> None:
+    async def load(members: list[Any], command: Callable[[Any], Any], chosen: list[str]) -> None:
         loop: Any = asyncio.get_running_loop()
         tasks = [
-            loop.start_in(each.process, send(each, chosen[n::nodes]), name="load") for n, each in enumerate(members)
+            loop.start_in(each.process, send(each, command, chosen[n::nodes]), name="load")
+            for n, each in enumerate(members)
         ]
         while not all(task.done() for task in tasks):
             await asyncio.sleep(0.01)
@@ -56,18 +72,18 @@ def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAUL
             task.result()
 
     async def measure() -> Counter[str]:
-        cluster = await clusters(Shown, nodes=nodes, shards=shards)
+        cluster = await clusters(Pool, nodes=nodes, shards=shards)
         members: list[Any] = list(cluster.world.nodes)
         while any(each.system.ready or each.system.region.leases.waits_for_shards for each in members):
             await asyncio.sleep(0.1)
-        await load(members, ids)
+        await load(members, create, ids)
         chosen = random.choices(ids, k=2 * rate)
         with counted_calls() as calls:
-            await load(members, chosen)
+            await load(members, reserve, chosen)
         return calls
 
     counts = clusters.run(measure())
-    return {name: count / (2 * rate) for name, count in counts.items() if name.startswith(("actorkit", "pycrdt"))}
+    return {name: count / (2 * rate) for name, count in counts.items() if name.startswith(_COUNTED)}
 
 
 def calls(nodes: int, rate: int, entities: int, shards: int = DEFAULT_SHARDS) -> dict[str, float]:
@@ -125,12 +141,13 @@ async def _write(nodes: list[Node], ids: list[str], rate: int, versions: Counter
         writes = []
         for id in ids[first : first + each_step]:
             versions[id] += 1
-            value = Availability(id, CAPACITY, CAPACITY - versions[id], versions[id], "eu-west", {"tier": "standard"})
-            shown = published.Shown(value, msgspec.msgpack.encode(value))
-            writes.append((shard_of(f"Shown/{id}", DEFAULT_SHARDS), id, versions[id], shown))
+            value = PoolView(id, _CAPACITY, _CAPACITY - versions[id], versions[id], "r1", _STARTS_AT, _ENDS_AT, {})
+            data = msgspec.msgpack.encode(value)
+            shown = published.Shown(msgspec.msgpack.decode(data, type=PoolView), data)
+            writes.append((shard_of(f"pool/{id}", DEFAULT_SHARDS), id, versions[id], shown))
         began_s += time.process_time() - computing_s
         for shard, id, version, shown in writes:
-            nodes[shard % len(nodes)].model.publish(shard, "Shown", "availability", id, version, shown)
+            nodes[shard % len(nodes)].model.publish(shard, "pool", "availability", id, version, shown)
         await asyncio.sleep(each_step / rate)
     await asyncio.sleep(0.06)
     return time.process_time() - began_s
@@ -176,7 +193,12 @@ async def _cpu(loop: _VirtualLoop, count: int, rate: int, entities: int) -> dict
 def cpu(nodes: int, rate: int, entities: int) -> dict[str, float]:
     """Measure the read models alone: what each node pays for a write anywhere, and what all pay for a join."""
     loop = _VirtualLoop()
-    with patch.object(SystemClock, "lease_s", loop.time), asyncio.Runner(loop_factory=lambda: loop) as runner:
+    # The measured checkout's ``Node`` has no argument for the entity.
+    with (
+        patch.object(SystemClock, "lease_s", loop.time),
+        patch("bench.views.network.Shown", Pool),
+        asyncio.Runner(loop_factory=lambda: loop) as runner,
+    ):
         return runner.run(_cpu(loop, nodes, rate, entities))
 
 
