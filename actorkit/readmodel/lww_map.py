@@ -29,6 +29,7 @@ from actorkit.readmodel.value_versions import VIEW_VERSION_BITS, sequence_of, va
 V = TypeVar("V")
 
 _DEFAULTS: Final = ReadModelSettings()
+_VIEW_VERSION_MASK: Final = (1 << VIEW_VERSION_BITS) - 1
 _DOUBTED: Final = -1
 """The value version of an entry that a value of any version can replace."""
 _TRACKED_MAX: Final = 10_000
@@ -90,14 +91,16 @@ class LwwMap(Generic[V]):
         """
         before = self._entries.get(key)
         known = self._value_versions.get(key)
+        version = value_version >> VIEW_VERSION_BITS
+        view_version = value_version & _VIEW_VERSION_MASK
         if known is not None:
             if value_version <= known:
                 return False
             del self._value_versions[key]
-        elif before is not None and value_version <= before.version << VIEW_VERSION_BITS | self.view_version:
-            return False
-        version = value_version >> VIEW_VERSION_BITS
-        if value is None or value_version != version << VIEW_VERSION_BITS | self.view_version:
+        elif before is not None and version <= before.version:
+            if version < before.version or view_version <= self.view_version:
+                return False
+        if value is None or view_version != self.view_version:
             self._value_versions[key] = value_version
         entry: Entry[V] | None = None
         if value is not None:
@@ -111,7 +114,7 @@ class LwwMap(Generic[V]):
         # A reload that finds the same entry is no change.
         is_reloaded = self._is_reloading or known == _DOUBTED
         if not is_reloaded or entry != before:
-            self._set(key, entry)
+            self._set(key, before, entry)
         if key in self._waiting:
             self._wake_waiters(key, version)
         return True
@@ -120,7 +123,7 @@ class LwwMap(Generic[V]):
         """Forget a key, with its value or its deletion."""
         self._value_versions.pop(key, None)
         if key in self._entries:
-            self._set(key, None)
+            self._set(key, self._entries[key], None)
         if self._log is not None:
             self._log.retire(key)
 
@@ -152,9 +155,8 @@ class LwwMap(Generic[V]):
         if known == _DOUBTED or (known is None and key not in self._entries):
             self.remove(key)
 
-    def _set(self, key: str, entry: Entry[V] | None) -> None:
+    def _set(self, key: str, before: Entry[V] | None, entry: Entry[V] | None) -> None:
         self.revision += 1
-        before = self._entries.get(key)
         if self.totals.kept:
             self.totals.note(key, before)
         if entry is not None:

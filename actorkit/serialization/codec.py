@@ -38,7 +38,8 @@ def decoder_for(declared: Any, parts: Sequence[inspect.Type] | None = None) -> C
         return decode
 
     def decode_with_zones(data: Any) -> Any:
-        if zones.MARK_BYTES in bytes(data):
+        # ``in`` takes longer, because it first tries to read the mark as an integer.
+        if bytes(data).find(zones.MARK_BYTES) >= 0:
             try:
                 return msgspec.convert(zones.read(msgspec.msgpack.decode(data)), declared, dec_hook=loaded)
             except zones.UnknownZone:
