@@ -20,7 +20,7 @@ import click
 _THIS_TREE = Path(__file__).resolve().parents[2]
 _LOADS = {
     "calls": [(1, 2_400, 3_000), (3, 2_400, 3_000), (12, 2_400, 3_000)],
-    "cpu": [(3, 2_500, 3_000), (12, 20_000, 10_000), (3, 100_000, 30_000)],
+    "cpu": [(3, 2_500, 3_000), (3, 100_000, 30_000)],
 }
 """Nodes, writes per second, and entities."""
 
@@ -47,7 +47,7 @@ def _compare(trees: list[Path], kind: str, load: tuple[int, ...], rounds: int) -
 @click.command()
 @click.argument("checkout", required=False, type=click.Path(exists=True, resolve_path=True, path_type=Path))
 @click.option("--only", type=click.Choice(list(_LOADS)), help="Only count calls, or only measure CPU time.")
-@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Measurements of each CPU time.")
+@click.option("--rounds", type=click.IntRange(1), default=1, show_default=True, help="Measurements of each CPU time.")
 def main(checkout: Path | None, only: str | None, rounds: int) -> None:
     """Measure this tree, beside CHECKOUT if it is given."""
     trees = [_THIS_TREE]

@@ -42,7 +42,7 @@ _COUNTED = ("actorkit", "pycrdt", "examples")
 
 
 def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAULT_SHARDS) -> dict[str, float]:
-    """Count the Python calls of whole nodes for one reservation. They arrive at random nodes, for two seconds."""
+    """Count the Python calls of whole nodes for one reservation. They arrive at random nodes, for a second."""
     clusters = SimulatedClusters(1)
     random = Random(1)
     ids = pools_of(entities)
@@ -77,13 +77,13 @@ def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAUL
         while any(each.system.ready or each.system.region.leases.waits_for_shards for each in members):
             await asyncio.sleep(0.1)
         await load(members, create, ids)
-        chosen = random.choices(ids, k=2 * rate)
+        chosen = random.choices(ids, k=rate)
         with counted_calls() as calls:
             await load(members, reserve, chosen)
         return calls
 
     counts = clusters.run(measure())
-    return {name: count / (2 * rate) for name, count in counts.items() if name.startswith(_COUNTED)}
+    return {name: count / rate for name, count in counts.items() if name.startswith(_COUNTED)}
 
 
 def calls(nodes: int, rate: int, entities: int, shards: int = DEFAULT_SHARDS) -> dict[str, float]:
