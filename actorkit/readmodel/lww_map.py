@@ -98,7 +98,8 @@ class LwwMap(Generic[V]):
                 return False
             del self._value_versions[key]
         elif before is not None and version <= before.version:
-            if version < before.version or view_version <= self.view_version:
+            is_newer = version == before.version and view_version > self.view_version
+            if not is_newer:
                 return False
         if value is None or view_version != self.view_version:
             self._value_versions[key] = value_version

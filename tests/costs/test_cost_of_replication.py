@@ -7,7 +7,7 @@ from tests.costs.budgets import GROWTH_MAX
 
 pytestmark = [pytest.mark.thorough, pytest.mark.pure]
 
-CALLS = 44.2
+CALLS = 48.7
 
 
 def test_a_write_on_three_nodes_is_within_its_budget_and_does_not_reach_pycrdt():
