@@ -71,7 +71,7 @@ class _Table(LwwMap[Any]):
         if entry == self._entries.get(key):
             return
         if entry is not None:
-            self._set(key, entry)
+            self._set(key, self._entries.get(key), entry)
             return
         self.remove(key)
         if not self._entries:
