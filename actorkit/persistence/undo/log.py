@@ -31,6 +31,8 @@ _MISSING: Final = object()
 _IMMUTABLE: Final = ATOMS | {tuple, frozenset, re.Pattern, re.Match}
 _DICTS: Final = frozenset({dict, defaultdict, Counter})
 _CONTAINERS: Final = _DICTS | {list, set, deque, OrderedDict, bytearray}
+_VALUE_CLASSES: Final = (Struct, Enum, tuple)
+_METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
 _MODEL_SLOTS: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 _HARMLESS: Final = frozenset(
     map(id, (len, isinstance, super, int, float, str, bool, abs, round, range, type, getattr, globals))
@@ -173,6 +175,8 @@ class UndoLog:
         kind: Any = type(function)
         if id(function) in _HARMLESS or self.why_incomplete:
             return function
+        if kind is BuiltinMethodType and function.__name__ == "append" and type(function.__self__) is list:
+            return partial(self._append, function.__self__)
         if id(function) in _USING_FRAMES:
             return self.unknown(function, f"uses {function.__name__}")
         inner = function.__func__ if kind is MethodType else function
@@ -184,12 +188,20 @@ class UndoLog:
                 return MethodType(reporting, function.__self__)
             return reporting
         if isinstance(function, type) and (
-            issubclass(function, Struct | Enum | tuple) or is_dataclass(function) or is_model(function)
+            issubclass(function, _VALUE_CLASSES) or is_dataclass(function) or is_model(function)
         ):
             if changes_implicitly(function, self._state):
                 self.unknown(None, f"creates a {function.__qualname__}, whose special methods have side effects")
             return function
         return partial(self._call_library, function)
+
+    def _append(self, target: list[Any], value: Any, /) -> None:
+        """Do ``_call_library`` for the most common change, with fewer checks."""
+        if callable(value):
+            self._call_library(target.append, value)
+        else:
+            self.before(target, "append", [])
+            target.append(value)
 
     def _call_library(self, function: Any, /, *given: Any, **named: Any) -> Any:
         args = list(given)
@@ -402,7 +414,7 @@ class _Probe:
 
 
 def _receiver(function: Any) -> Any:
-    is_method = isinstance(function, MethodType | BuiltinMethodType | MethodWrapperType)
+    is_method = isinstance(function, _METHODS)
     if is_method and not isinstance(function.__self__, ModuleType):
         return function.__self__
     return None
