@@ -80,8 +80,14 @@ _SLICE_US: Final = 5_000
 A busy node starts fewer calls while its iterations are long (see ``sharding.pace``). Without slices, many reminders
 that are due together would take all its time, and calls would be refused.
 """
-_YIELD_S: Final = 0.025
-"""The pause after a full slice while calls wait for admission. It is up to four times as long while they are slow."""
+_SLICE_QUEUED: Final = 32
+"""A slice ends when this many of its reminders have joined the queues of active entities.
+
+Their handlers run later, so the clock does not show their cost. An entity handles more calls than this in an iteration.
+Its queue therefore empties, and other calls do not wait behind thousands of reminders.
+"""
+_YIELD_S: Final = 0.02
+"""The pause after a full slice while calls wait for admission. It counts as other work."""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -315,6 +321,7 @@ class Relay:
         """Read due rows in pages and start their deliveries, until none is due or the limit is reached."""
         next_us = self._next_us
         served: list[int] = []
+        has_enough = False
         try:
             while not self._closed and (room := self._room):
                 now_us = self._clock.wall_us()
@@ -337,6 +344,11 @@ class Relay:
                         next_us[due.shard] = 0
                     elif during_read != "taken":
                         self._start_delivery(due, added_since=int(during_read == "changed"))
+                # Slices free a little room during each read. To fill it at once would take many small reads, and each
+                # would have to skip all deliveries in progress.
+                has_enough = len(page.items) >= room and bool(self._unfired) and not self._is_half_free
+                if has_enough:
+                    break
         except JournalError as error:
             _log.warning("courier.nothing_read", why=str(error))
             next_us.clear()
@@ -344,7 +356,7 @@ class Relay:
             self._wake_at(self._clock.wall_us() + int(self._settings.redelivery_first_s * 1e6))
             return
         self._reading = False
-        self._is_full = not self._room
+        self._is_full = has_enough or not self._room
         if not self._is_full:
             # Consider only the served shards. The others are delivered by their new owners.
             self._wake_at(min((next_us[shard] for shard in served), default=_NEVER_US))
@@ -368,7 +380,9 @@ class Relay:
             self._starting.append(due)
         else:
             self._unfired[key] = due
-            self._fire_soon()
+            if not self._is_firing:
+                self._is_firing = True
+                self._loop.call_soon(self._fire_slice, self._clock.wall_us())
 
     def _deliver_starting(self) -> None:
         taken, self._starting = self._starting, []
@@ -376,32 +390,40 @@ class Relay:
             for due in taken:
                 self._deliver(due)
 
-    def _fire_soon(self) -> None:
-        if self._unfired and not self._is_firing and not self._closed:
-            self._is_firing = True
-            self._loop.call_soon(self._fire_slice, self._clock.wall_us())
-
     def _fire_slice(self, waits_since_us: int) -> None:
         """Deliver the oldest reminders. A jump of the clock changes only the length of one slice."""
         now_us = self._clock.wall_us()
         end_us = now_us + max(_SLICE_US, (now_us - waits_since_us) // 4)
+        queued = 0
         try:
             for _ in range(_SLICE_REMINDERS):
                 if self._closed or not self._unfired:
                     break
-                self._deliver(self._unfired.popitem(last=False)[1])
-                if self._clock.wall_us() >= end_us:
+                _, due = self._unfired.popitem(last=False)
+                if not self._region.shards[due.shard].direct:
+                    # The shard's next owner reads the reminder itself. A second delivery would have to be undone.
+                    self._end_delivery(due, may_have_more=True)
+                    continue
+                if self._has_queue(due.stream):
+                    queued += 1
+                self._deliver(due)
+                if queued >= _SLICE_QUEUED or self._clock.wall_us() >= end_us:
                     break
         finally:
-            shedder = self._region.shedder
-            if self._unfired and (shedder.waiting_calls or shedder.waiting_requests):
-                self._loop.call_later(_YIELD_S + shedder.strain.pause_s(_YIELD_S), self._end_slice)
-            else:
-                self._end_slice()
+            self._end_slice()
+
+    def _has_queue(self, stream: str) -> bool:
+        entity = self._region.memory.here.get(PersistenceId.parse(stream))
+        return entity is not None and entity.waiting is not None
 
     def _end_slice(self) -> None:
-        self._is_firing = False
-        self._fire_soon()
+        shedder = self._region.shedder
+        if self._closed or not self._unfired:
+            self._is_firing = False
+        elif shedder.waiting_calls or shedder.waiting_requests:
+            self._loop.call_later(_YIELD_S, self._fire_slice, self._clock.wall_us())
+        else:
+            self._loop.call_soon(self._fire_slice, self._clock.wall_us())
 
     def _deliver(self, due: Due) -> None:
         target = due.name if due.lane else due.stream

@@ -72,7 +72,7 @@ class LoadShedder:
         self._remote_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._own_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._requests: Backlog[asyncio.Future[bool]] = Backlog(start=_start_request, refuse=_refuse_request)
-        self.strain = strain
+        self._strain = strain
         self._in_flight = InFlight(strain.note_calls)
         self._limited: list[Backlog[Any]] = []
         """The backlogs for which the limit on calls in flight is tighter than the present slot's quota."""
@@ -255,7 +255,7 @@ class LoadShedder:
         is_overloaded = self._own_calls.is_overloaded or self._requests.is_overloaded
         if self.waiting_calls or self._requests:
             # Load shedding keeps the admitted calls quick, so their time alone would hide an overload.
-            self.strain.note_calls(max(each.wait_s for each in (self._remote_calls, self._own_calls, self._requests)))
+            self._strain.note_calls(max(each.wait_s for each in (self._remote_calls, self._own_calls, self._requests)))
         self._in_flight.is_overloaded = is_overloaded
         self._in_flight.other_work_s = self._pace.other_work_s
         if self.waiting_calls or self._requests or is_overloaded or lasted_s >= _LONG_TURN_S:

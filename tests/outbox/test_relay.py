@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from functools import partial
@@ -26,7 +26,7 @@ from actorkit import (
     query,
 )
 from actorkit.errors import Overloaded
-from actorkit.ids import shard_of
+from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.protocols import Due, DuePage
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import SimulatedCluster
@@ -34,7 +34,7 @@ from actorkit.testing.simulation import NodeSettings, World
 from tests.cluster.worlds import formed
 from tests.persistence.kit import Nodes, ScriptedJournal, stored_without_answer, take_over, turns
 from tests.support.tiers import slow_after
-from tests.support.waiting import spin_until
+from tests.support.waiting import spin_until, until
 
 FEW_SHARDS = 8
 """For tests that let an hour pass. An idle node's work grows with its shards."""
@@ -473,6 +473,65 @@ async def test_many_due_reminders_pause_only_while_requests_wait_and_all_fire(
     assert has_paused == bool(waiting)
 
 
+@pytest.mark.thorough
+async def test_many_due_reminders_build_no_queue_in_front_of_their_entitys_other_calls(
+    nodes: Nodes, journal: ScriptedJournal
+) -> None:
+    system = await nodes.start(journal)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
+    entity = system.region.memory.here[PersistenceId("courier.parrot", "a")]
+    queue_lengths: list[int] = []
+
+    def listen() -> None:
+        if not queue_lengths:
+            # A busy node opens such a queue for each command of the application.
+            entity.waiting = deque()
+            asyncio.get_running_loop().call_soon(entity.handle_waiting)
+        queue_lengths.append(len(entity.waiting or ()))
+
+    Parrot.listening = listen
+    await spin_until(lambda: system.relay.delivered == 1_000)
+    assert 0 < max(queue_lengths) < 100
+
+
+@pytest.mark.thorough
+async def test_slow_calls_leave_reminders_a_share_of_the_time(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system = await nodes.start(journal)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(200)))
+    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", 1)
+    monkeypatch.setattr("actorkit._util.strain.Strain.level", 1.0)
+
+    def work_for_a_millisecond() -> None:
+        nodes.clock.wall_offset_us += 1_000
+
+    Parrot.listening = work_for_a_millisecond
+    await until(lambda: system.relay.delivered == 200)
+    assert Parrot.tried[-1][2] - Parrot.tried[0][2] < 6 * 0.2
+
+
+@pytest.mark.thorough
+async def test_many_due_reminders_are_read_in_large_pages(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("actorkit.outbox.relay._SLICE_REMINDERS", 2)
+    system = await nodes.start(journal, deliveries_max=100)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(500)))
+    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", 1)
+    read_due = journal.inner.read_due
+    limits: list[int] = []
+
+    async def read_slowly(*args: Any, **named: Any) -> DuePage:
+        limits.append(named["limit"])
+        await asyncio.sleep(0.05)
+        return await read_due(*args, **named)
+
+    monkeypatch.setattr(journal.inner, "read_due", read_slowly)
+    await until(lambda: system.relay.delivered == 500)
+    assert 5 <= len(limits) <= 15
+
+
 async def test_a_reminder_that_fails_is_tried_again_later(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal)
     Parrot.deaf.add("a")
@@ -609,6 +668,25 @@ def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
         await cluster.heal()
         await talking
         await all_is_heard(cluster, 40)
+
+    in_a_cluster(1, 3, story)
+
+
+@pytest.mark.thorough
+def test_reminders_that_wait_for_a_slice_are_left_to_the_shards_next_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("actorkit.outbox.relay._SLICE_REMINDERS", 1)
+    monkeypatch.setattr("actorkit.sharding.shedding.LoadShedder.waiting_requests", 1)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        async def note(system: ActorSystem) -> None:
+            await asyncio.gather(*(system.get(Parrot, f"a{n % 20}").note(f"n{n}", 1) for n in range(300)))
+
+        await cluster.on("node-2", note)
+        await until(lambda: Parrot.tried)
+        cluster.begin("leave", "node-1")
+        await until(lambda: len({text for _, text, _ in Parrot.tried}) == 300)
+        await cluster.heal()
+        assert len(Parrot.tried) == 300
 
     in_a_cluster(1, 3, story)
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from actorkit.errors import JournalError
 from actorkit.journal.engine.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS, first_calls
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.postgres.names import stored_name, stored_names
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
 
 _READ_REJECTED: Final = (
@@ -183,8 +183,8 @@ class PostgresOutbox:
         self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
     ) -> DuePage:
         skipped = [
-            [stored_name(stream) for stream, _, _ in skip],
-            [stored_name(name) for _, name, _ in skip],
+            stored_names([stream for stream, _, _ in skip]),
+            stored_names([name for _, name, _ in skip]),
             [lane for _, _, lane in skip],
         ]
         limit = max(limit, 0)
