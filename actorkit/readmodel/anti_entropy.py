@@ -55,6 +55,7 @@ A larger list is discarded. So a shard whose published values exceed this size c
 
 _MESSAGE_MIN_BYTES: Final = 1 << 10
 """A smaller message counts as this large, so that few of them wait in the send buffer for a stalled peer."""
+_CACHE_KEPT_S: Final = 2.0
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Update]).decode
@@ -87,7 +88,13 @@ class Pause(msgspec.Struct, frozen=True):
     for_s: float
 
 
-Effect: TypeAlias = Send | Changed | Discarded | Pause
+class Prepare(msgspec.Struct, frozen=True):
+    """An instruction to call ``AntiEntropy.prepare`` for the peer at ``address``, once the messages have left."""
+
+    address: str
+
+
+Effect: TypeAlias = Send | Changed | Discarded | Pause | Prepare
 
 
 class _PeerProgress:
@@ -177,6 +184,8 @@ class AntiEntropy:
         self._numbers = 0
         self._changed: set[int] = set()
         """The shards whose published values this node has changed since the last ``flush``."""
+        self._cached: dict[int, float] = {}
+        """The shards whose documents cache a whole copy, each with the time at which it was built."""
         self._wanted: dict[int, tuple[str, float]] = {}
         """The shards for which this node has requested an update. Each maps to the peer's address and the time."""
         self._check_age_s = float("-inf")
@@ -266,6 +275,7 @@ class AntiEntropy:
 
         If a peer's acknowledgement is overdue, first reset the state of replication with that peer.
         """
+        self._drop_caches(now_s - _CACHE_KEPT_S)
         since_s = now_s - self._settings.answer_timeout_s
         for address, peer in list(self._peers.items()):
             if peer.number and peer.sent_s < since_s:
@@ -275,6 +285,13 @@ class AntiEntropy:
         ready.sort(key=lambda each: (self._peers[each].last_asked_s, self._rng.uniform()))
         wants_all = bool(ready) and self._is_late(now_s)
         return [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
+
+    def _drop_caches(self, before_s: float) -> None:
+        for shard in [shard for shard, built_s in self._cached.items() if built_s < before_s]:
+            del self._cached[shard]
+            document = self._catalog.replica(shard).document
+            if document is not None:
+                document.drop_cache()
 
     def _is_late(self, now_s: float) -> bool:
         """Return whether some shard's owner has not confirmed it for longer than one turn of all peers explains."""
@@ -360,7 +377,23 @@ class AntiEntropy:
                     break
                 peer.outgoing.append(pack)
             effects.append(Send(address, self._next_piece(peer, now_s)))
+        if peer.bulk and peer.bulk_sent_s is not None and not peer.outgoing and not self.legacy:
+            effects.append(Prepare(address))
         return effects
+
+    def prepare(self, address: str, now_s: float) -> None:
+        """Build the next whole copies for a peer while it applies the last ones, so that it need not wait for them."""
+        peer = self._peers.get(address)
+        if peer is None:
+            return
+        size = 0
+        for shard in peer.bulk:
+            update = self._catalog.missing(shard, NOTHING)
+            if update is not None:
+                self._cached.setdefault(shard, now_s)
+                size += len(update.data)
+            if size >= self._settings.batch_bytes:
+                return
 
     def _next_piece(self, peer: _PeerProgress, now_s: float) -> Updates:
         size_max = self._settings.batch_bytes
@@ -405,6 +438,8 @@ class AntiEntropy:
                 return 0
             updates.append(update)
             peer.sent[shard] = Version(update.epoch, update.rotation, update.last)
+            if not update.first:
+                self._cached.setdefault(shard, now_s)
             return len(_encode(update))
 
         while peer.pending and size < size_max:

@@ -82,7 +82,7 @@ class Update(msgspec.Struct, frozen=True, array_like=True, gc=False):
     The receiver reads them from its copy. An observer, which finds the keys of any update, would double its work.
     """
     values: dict[str, bytes] | None = None
-    """The changes as plain values, unless ``data`` has them. ``None`` marks the update of a mirror."""
+    """The changes that follow those in ``data``. ``None`` marks the update of a mirror."""
 
     def fits(self, known: Version) -> bool:
         """Return whether a copy at the version ``known`` can apply this update by adding it to its own content."""
@@ -113,6 +113,8 @@ class Copy:
         """For each key, a clock after which it has not changed. A removed key stays here, as a tombstone."""
         self._horizon = 0
         """The earliest clock since which the changes are known. A peer that is further behind gets all values."""
+        self._whole: tuple[int, bytes] | None = None
+        """A clock, and the pycrdt map of all values at that clock. It is cached because many peers may need it."""
         self.mirror: Mirror | None = None
         if before is not None and before.clock:
             self.rotation = before.rotation
@@ -147,8 +149,17 @@ class Copy:
         if first and first >= self._horizon:
             data = encode_map(self.shard, self._changes_since(first))
             return Update(self.shard, self.epoch, self.rotation, first, self.clock, data, base, values={})
-        data = encode_map(self.shard, self._values)
-        return Update(self.shard, self.epoch, self.rotation, 0, self.clock, data, values={})
+        clock, data = self._whole_map()
+        return Update(self.shard, self.epoch, self.rotation, 0, self.clock, data, values=self._changes_since(clock))
+
+    def _whole_map(self) -> tuple[int, bytes]:
+        if self._whole is None or self._whole[0] < self._horizon:
+            self._whole = self.clock, encode_map(self.shard, self._values)
+        return self._whole
+
+    def drop_cache(self) -> None:
+        """Free the map that was built for a whole copy."""
+        self._whole = None
 
     def _changes_since(self, first: int) -> dict[str, bytes]:
         return {key: self._values.get(key, REMOVED) for key, clock in self._clocks.items() if clock > first}
@@ -178,6 +189,7 @@ class Copy:
             self.clock = 0
             self._values = {}
             self._clocks = {}
+            self._whole = None
         values = self._decode(update)
         self._clocks |= dict.fromkeys(values, update.last)
         # A whole copy has no tombstones, and a mirror does not report a key that one update both adds and removes.
@@ -207,9 +219,9 @@ class Copy:
         self.mirror = None
         if not update.first:
             # A whole copy has no tombstones. The keys that it lacks have been removed.
-            return dict.fromkeys(self._values, REMOVED) | decode_map(self.shard, update.data)
+            return dict.fromkeys(self._values, REMOVED) | decode_map(self.shard, update.data) | update.values
         if update.data:
-            return decode_map(self.shard, update.data)
+            return decode_map(self.shard, update.data) | update.values
         return update.values
 
     def _store(self, values: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -239,6 +251,7 @@ class Copy:
         # Only a new dict frees the room of removed keys.
         self._values = dict(self._values.items())
         self._clocks = dict.fromkeys(self._values, 0)
+        self._whole = None
 
 
 class Document(Copy):

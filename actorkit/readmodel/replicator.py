@@ -18,7 +18,7 @@ from actorkit.errors import JournalFailed, WireError
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import home_of, own_generation, partition_count
 from actorkit.journal.protocols import Store
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Pause, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Pause, Prepare, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.documents import REMOVED
@@ -33,6 +33,8 @@ from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 
 _log = structlog.get_logger("actorkit.readmodel")
+_SENT_AFTER_S: Final = 0.002
+"""Remoting writes a message within a few turns of the loop, which usually take less than this."""
 _MIRRORED_KEYS: Final = 4_000
 _MIRRORING_PAUSE_S: Final = 0.01
 """A node starts or ends the mirrors of ``_MIRRORED_KEYS`` keys, and then pauses. That paces its peers' work too."""
@@ -354,6 +356,8 @@ class Replicator:
                 self._changed(effect.values)
             elif isinstance(effect, Pause):
                 self._tasks.begin(self._resume_after(effect))
+            elif isinstance(effect, Prepare):
+                self._loop.call_later(_SENT_AFTER_S, self._core.prepare, effect.address, self._clock.lease_s())
             elif self._loop.time() >= self._log_again_s:
                 self._log_again_s = self._loop.time() + _LOG_INTERVAL_S
                 _log.warning("readmodel.refused", sender=effect.address, why=effect.why)

@@ -9,27 +9,20 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-import msgspec
 from pycrdt import Doc, Map, write_var_uint
 
 from actorkit.errors import UpdateRefused
 
 _ROOT: Final = "m"
 _WRITER: Final = 1
-"""The Yjs client id of all maps that have an entry for each key."""
-_PACKER: Final = 2
-"""The client id of packed maps. It makes release 0.4.0 reject one, instead of taking the entry for a value."""
-_PACKED: Final = "values"
-
-_pack: Final = msgspec.msgpack.Encoder().encode
-_unpack: Final = msgspec.msgpack.Decoder(dict[str, bytes]).decode
+"""The Yjs client id of all maps."""
 
 
 class YjsMap:
     """A pycrdt document with one map. Its *clock* is the number of writes. Use it within ``ConvertingFailures``."""
 
-    def __init__(self, client_id: int = _WRITER) -> None:
-        self.doc: Doc[Any] = Doc(client_id=client_id)
+    def __init__(self) -> None:
+        self.doc: Doc[Any] = Doc(client_id=_WRITER)
         self.map: Map[Any] = self.doc.get(_ROOT, type=Map)
 
     def changes_since(self, clock: int) -> bytes:
@@ -56,13 +49,10 @@ class YjsMap:
 
 
 def encode_map(shard: int, values: dict[str, bytes]) -> bytes:
-    """Return the Yjs update that creates a map of these values. Raises ``UpdateRefused``.
-
-    The values are packed into one entry, because pycrdt takes microseconds to write or read each entry.
-    """
+    """Return the Yjs update that creates a map of these values. Raises ``UpdateRefused``."""
     with ConvertingFailures(shard):
-        written = YjsMap(_PACKER)
-        written.map[_PACKED] = _pack(values)
+        written = YjsMap()
+        written.map.update(values)
         return written.changes_since(0)
 
 
@@ -70,8 +60,9 @@ def decode_map(shard: int, data: bytes) -> dict[str, bytes]:
     """Return the values that ``encode_map`` has encoded. Raises ``UpdateRefused``."""
     with ConvertingFailures(shard):
         read = YjsMap()
-        read.doc.apply_update(data)
-        return _unpack(read.map[_PACKED])
+        values = read.apply(data)
+        read.require_clock(len(values))
+        return values
 
 
 def _state(clock: int) -> bytes:

@@ -111,9 +111,7 @@ def test_equal_questions_get_the_same_answer_until_something_changes() -> None:
     written = Written({"a": value(1)})
     update = written.document.missing(NOTHING)
     assert update is not None
-    assert written.document.missing(NOTHING) == update
-    if written.is_mirrored:
-        assert written.document.missing(NOTHING).data is update.data
+    assert written.document.missing(NOTHING).data is update.data
     assert written.document.missing(Version(EPOCH, update.rotation, update.last)) is None
     written.put({"a": value(2)})
     again = written.document.missing(NOTHING)

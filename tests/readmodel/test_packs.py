@@ -10,18 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import actorkit
-from actorkit.errors import UpdateRefused
 from actorkit.readmodel import documents, flush_pace, replicator
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Update
 from actorkit.readmodel.flush_pace import FlushPace
-from actorkit.readmodel.legacy import Difference, Mirror
 from actorkit.readmodel.messages import DigestRequest, Updates, Want
 from actorkit.readmodel.replicator import Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import Tables
 from actorkit.readmodel.value_versions import value_version_of, versioned
-from actorkit.readmodel.yjs import YjsMap, encode_map
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from tests.readmodel.shop import IDS, Item, now, on, running, shown, stock_all, stocked
 from tests.readmodel.village import GENERATION, Village
@@ -94,18 +91,32 @@ def test_a_member_of_an_older_release_is_offered_only_what_it_can_read():
     assert relay.catalog.version(0).rotation == update.rotation, "the end of an upgrade copies nothing again"
 
 
-def test_pycrdt_does_no_work_for_each_value_of_a_whole_copy():
-    copies = Copies()
-    for key in range(100):
-        copies.put(key, 0)
-    copies.pull(1, 0)
-    assert len(copies.catalogs[1].replica(0).entries) == 100
-    assert len(YjsMap().apply(copies.sent[-1].data)) == 1
+def test_joining_nodes_share_a_whole_copy_which_is_then_freed():
+    village = started(nodes=1, shards=1)
+    with patch.object(documents, "encode_map", wraps=documents.encode_map) as encode_map:
+        document = village.nodes[0].catalog.written_here(0)
+        for number in range(3):
+            village.commit(0, f"a/b/{number}")
+            village.run(0.1)
+            assert len(Catalog(1, owned_since=lambda shard: 0).take(document.missing(NOTHING))) == number + 1
+        village.join()
+        village.run(3.0)
+    assert encode_map.call_count == 1
+    assert document._whole is None
+    assert not village.differences()
 
 
-def test_the_reader_of_an_older_release_rejects_a_packed_map_whose_clock_fits():
-    with pytest.raises(UpdateRefused):
-        Mirror(0).apply(Difference(0, 1, encode_map(0, {"": b"marker"})))
+def test_the_next_whole_copy_is_built_while_the_peer_applies_the_last_one():
+    village = started(nodes=1, shards=20, batch_bytes=500)
+    (owner,) = village.nodes
+    owner.core.set_peers(["peer"], village.now_s)
+    with patch.object(village, "send") as send:
+        owner.do(owner.core.take("peer", Want(GENERATION, 0, dict.fromkeys(range(20), NOTHING)), village.now_s))
+        while send.call_args.args[2].more:
+            owner.do(owner.core.take("peer", Want(GENERATION, send.call_args.args[2].number, {}), village.now_s))
+    with patch.object(documents, "encode_map", side_effect=AssertionError):
+        effects = owner.core.take("peer", Want(GENERATION, send.call_args.args[2].number, {}), village.now_s)
+    assert isinstance(effects[0].message, Updates)
 
 
 @pytest.mark.thorough

@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Pause, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Pause, Prepare, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.messages import Message, Updates
 from actorkit.readmodel.settings import ReadModelSettings
@@ -62,6 +62,8 @@ class Node:
                     self.show(key, value_version_in(data))
             elif isinstance(effect, Discarded):
                 self.refused.append(effect.why)
+            elif isinstance(effect, Prepare):
+                self.core.prepare(effect.address, self.village.now_s)
             elif isinstance(effect, Pause):
                 self.village.later(effect.for_s, partial(self.resume, effect.address))
 
