@@ -142,7 +142,18 @@ class Exchange:
         """Name the fields that a value may omit."""
         if not self.omitted:
             return data
+        # The first byte of a small map counts its members, so one more can simply be appended.
+        if self._omissions_member and 0x80 <= data[0] < 0x8F:
+            return bytes((data[0] + 1,)) + data[1:] + self._omissions_member
         return _encode(_OneMark(self, {OMITTED: encode_mark(self.omitted)}).value(self.type, Raw(data), ""))
+
+    @cached_property
+    def _omissions_member(self) -> bytes:
+        """The encoded key and value of the mark, if the type is one record that can carry it. Otherwise it is empty."""
+        first, *others = self.type
+        if others or first.kind != "record" or not can_carry_version(self.schema[first.record]):
+            return b""
+        return _encode(OMITTED) + _encode(encode_mark(self.omitted))
 
     def check_names(self, data: bytes, rewritten: bytes = b"") -> bool:
         """Raise ``OtherRelease`` if a default might replace a renamed field of a converted value.

@@ -27,6 +27,7 @@ __all__ = [
     "ReserveAnswer",
     "Status",
     "age_ms",
+    "time_text",
 ]
 
 UNKNOWN_AGE_MS: Final = 2**31 - 1
@@ -38,6 +39,12 @@ Count = Annotated[int, Meta(ge=0)]
 Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
 Version = Annotated[int, Meta(ge=1)]
 Status = Literal["held", "unconfirmed", "released", "expired"]
+
+
+def time_text(time: datetime | None) -> str | UnsetType:
+    if time is None:
+        return UNSET
+    return time.isoformat().replace("+00:00", "Z")
 
 
 class PoolAnswer(Struct, frozen=True, gc=False):
@@ -85,7 +92,8 @@ class ReserveAnswer(Struct, frozen=True, gc=False):
     quantity: Quantity
     remaining: Count
     version: Version
-    expires_at: datetime | UnsetType = UNSET
+    expires_at: str | UnsetType = UNSET
+    """RFC 3339. A field of the type ``datetime`` would make every reply slower to check, even where it is unset."""
 
 
 class ReleaseAnswer(Struct, frozen=True, gc=False):

@@ -17,6 +17,7 @@ from examples.capacity_service.answers import (
     ReleaseAnswer,
     ReservationState,
     ReserveAnswer,
+    time_text,
 )
 from examples.capacity_service.domain import PoolChange, PoolEvent, PoolState, Terms
 from examples.capacity_service.ids import full_id, made_part
@@ -112,7 +113,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             self.emit(event)
         known = state.reservations[part]
         return ReserveAnswer(
-            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, known.expires_at or UNSET
+            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, time_text(known.expires_at)
         )
 
     @command
@@ -194,7 +195,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
                 # The reminder is committed with the event, so no crash leaves a hold that never expires.
                 self.remind(part, self.expire(part), at=expires_at)
         first = state.reservations[part]
-        first_expiry = UNSET if first.hold is None else first.hold.expires_at
+        first_expiry = UNSET if first.hold is None else time_text(first.hold.expires_at)
         return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, first.remaining, first.version, first_expiry)
 
     def _release(self, part: str, quantity: int | None) -> ReleaseAnswer:

@@ -132,7 +132,7 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
         pool.expire("a"),
         pool.release("a", None),
         pool.resize("a", 3),
-        pool.move_out("a", None, Terms(2, held.expires_at)),
+        pool.move_out("a", None, Terms(2, datetime.fromisoformat(held.expires_at))),
         pool.move_in(Terms(1, datetime(2100, 1, 1, tzinfo=UTC))),
         pool.change(PoolChange(labels={"a": "b"})),
         pool.adjust(PoolChange(), add_capacity=1, closed=True),

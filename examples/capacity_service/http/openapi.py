@@ -121,6 +121,7 @@ def document() -> Json:
     # The request accepts any item, because an invalid one has a result of its own.
     invalid = {"description": "Anything else gets a result with status 400."}
     schemas["ReserveEachRequest"]["properties"]["reservations"]["items"] = {"anyOf": [_ref(ReserveEachItem), invalid]}
+    schemas["ReserveAnswer"]["properties"]["expires_at"]["format"] = "date-time"
     schemas["ReserveEachResult"]["properties"]["body"] = {"anyOf": [_ref(ReserveAnswer), _ref(ProblemDetails)]}
     paths: Json = {}
     for method, path, body, answer, parameters, statuses in _CALLS:
