@@ -85,6 +85,9 @@ class Published(Generic[A, R_co]):
         self._doubts_equality = False
         self._identity = ""
         self._fingerprint = b""
+        self._settings: Sequence[tuple[Callable[[], object], object]] = ()
+        self.strays = 0
+        """Rises whenever a value is computed while a variable differs from the one in ``identity``."""
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -138,6 +141,7 @@ class Published(Generic[A, R_co]):
             code = view_fingerprint(self.owner.entity_type.state, self.owner, self.function, storable(self.type))
             self._fingerprint = code
             self._identity = blake2b(code + str(self.version).encode(), digest_size=5).hexdigest()
+            self._settings = self.inputs().settings()
         return self._identity
 
     def inputs(self) -> ViewInputs:
@@ -155,6 +159,9 @@ class Published(Generic[A, R_co]):
         ``strictly``, a decoded value that is equal but of another class is rejected too. That check takes about as long
         as a whole command.
         """
+        for read, setting in self._settings:
+            if read() is not setting:
+                self.strays += 1
         value = self.function(actor)
         if value is None:
             return None

@@ -16,7 +16,7 @@ _log = structlog.get_logger("actorkit.readmodel")
 
 
 class CheckpointViews:
-    """Names views by their key prefixes. It inspects the code on first use, so a small journal never pays for that."""
+    """Names views by their key prefixes. It inspects the handlers on first use, which a small journal avoids."""
 
     def __init__(self, types: Iterable[EntityType], tables: Tables, findings: Collection[str]) -> None:
         """``findings`` is a live collection of the views in which the audit has found a wrong value."""
@@ -24,15 +24,20 @@ class CheckpointViews:
         self._types = [each for each in types if each.cls.__keep__ is None or each.cls.__keeps_deletion__]
         self._tables = tables
         self._findings = findings
+        self._earlier_strays = {table.prefix: table.published.strays for table in tables}
         self.by_type = {each.name: {tables.prefix(each.name, name) for name in each.published} for each in self._types}
 
     def unfit_to_load(self) -> set[str]:
         """Return the views for which this node may compute other values than their identity stands for."""
         return {prefix for prefix, inputs in self._inputs.items() if inputs.uncovered or inputs.have_changed()}
 
+    def strayed(self) -> set[str]:
+        """Return the views of which this node has computed a value under another setting, however briefly."""
+        return {table.prefix for table in self._tables if table.published.strays > self._earlier_strays[table.prefix]}
+
     def unfit_to_store(self) -> set[str]:
         """Return those views, and the views whose live values may differ from a replay."""
-        unfit = self.unfit_to_load().union(self._findings)
+        unfit = self.unfit_to_load().union(self._findings, self.strayed())
         for entity_type in self._types:
             if may_change_without_events(entity_type) or uses_other_packages(entity_type):
                 unfit |= self.by_type[entity_type.name]

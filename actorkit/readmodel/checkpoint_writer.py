@@ -70,7 +70,8 @@ class CheckpointWriter:
         """Run forever for the shards of one partition. Raises ``JournalFailed``."""
         while True:
             await asyncio.sleep(_INTERVAL_S)
-            if not self._rows.are_worthwhile(self._records()):
+            # A stray value can outlive this node on its peers, until the journal is large enough.
+            if not self._rows.are_worthwhile(self._records()) and not self._views.strayed():
                 continue
             with self._rows.tolerating_errors():
                 await self._record_distrust()
@@ -86,7 +87,7 @@ class CheckpointWriter:
 
     async def finish(self) -> None:
         """Store the last changes, unless another node still owns shards. Call it after the node has left."""
-        if not self._has_long_history():
+        if not self._has_long_history() and not self._views.strayed():
             return
         shards = range(self._store.shards)
         with suppress(JournalFailed), self._rows.tolerating_errors():

@@ -92,6 +92,12 @@ class ViewInputs:
             return True
         return self._had_changed or any(read() is not value for read, value in self._watched)
 
+    def settings(self) -> list[tuple[Callable[[], object], object]]:
+        """Return the variables that hold data and not code. They are few enough to check for each published value."""
+        if self.uncovered:
+            return []
+        return [(read, value) for read, value in self._watched if _is_data(value)]
+
     def _check(self, entity: type[Any], handlers: Iterable[Any]) -> None:
         used = self._walk.used()
         if used is None:
@@ -228,6 +234,13 @@ class ViewInputs:
         for name in self._names:
             if type(getattr(obj.__class__, name, None)) is MemberDescriptorType:
                 self._watch(name, partial(getattr, obj, name, _ABSENT))
+
+
+def _is_data(value: object) -> bool:
+    cls = type(value)
+    if value is _ABSENT or value is msgspec.UNSET or cls.__module__ in _DECLARING_MODULES:
+        return False
+    return not issubclass(cls, (*_CODE, ModuleType, MemberDescriptorType))
 
 
 def _is_special(name: str) -> bool:

@@ -173,6 +173,15 @@ async def test_values_of_a_temporary_setting_do_not_outlive_a_restart(simulated_
     assert await run(cluster, booked) == dict.fromkeys(IDS, 2)
 
 
+async def test_a_setting_that_changes_back_between_two_rounds_does_not_outlive_a_restart(simulated_cluster):
+    cluster = await hotel(simulated_cluster)
+    with patch.object(Room, "extra", 5):
+        await run(cluster, lambda system: book(system, IDS))
+    await asyncio.sleep(2 * ROUND_S)
+    await kill_and_start(cluster)
+    assert await run(cluster, booked) == dict.fromkeys(IDS, 2)
+
+
 async def test_a_value_that_could_not_be_computed_is_tried_again(simulated_cluster):
     cluster = await hotel(simulated_cluster)
     cluster.allow_errors("stream_skipped")
