@@ -21,7 +21,7 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
 from actorkit.serialization.comparison import has_equal_fields, has_own_equality
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.serialization.fingerprint import ViewWalk, view_fingerprint
+from actorkit.serialization.fingerprint import ViewWalk
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.signatures import hints_of
@@ -84,7 +84,7 @@ class Published(Generic[A, R_co]):
         self._encoding: Encoding
         self._doubts_equality = False
         self._identity = ""
-        self._fingerprint = b""
+        self._inputs: ViewInputs
         self._settings: Sequence[tuple[Callable[[], object], object]] = ()
         self.strays = 0
         """Rises whenever a value is computed while a variable differs from the one in ``identity``."""
@@ -138,18 +138,17 @@ class Published(Generic[A, R_co]):
         """
         if not self._identity:
             assert self.owner is not None
-            code = view_fingerprint(self.owner.entity_type.state, self.owner, self.function, storable(self.type))
-            self._fingerprint = code
+            entity_type = self.owner.entity_type
+            walk = ViewWalk(entity_type.state, self.owner, self.function, storable(self.type))
+            code = walk.digest()
+            self._inputs = ViewInputs(walk, self.owner, entity_type.functions.values())
+            self._settings = self._inputs.settings()
             self._identity = blake2b(code + str(self.version).encode(), digest_size=5).hexdigest()
-            self._settings = self.inputs().settings()
         return self._identity
 
     def inputs(self) -> ViewInputs:
-        """Inspect what the values depend on, and whether ``identity`` covers it. Read ``identity`` first."""
-        assert self.owner is not None
-        entity_type = self.owner.entity_type
-        walk = ViewWalk(entity_type.state, self.owner, self.function, storable(self.type))
-        return ViewInputs(walk, self.owner, entity_type.functions.values(), self._fingerprint)
+        """Return what the values depend on, and whether ``identity`` covers it. Read ``identity`` first."""
+        return self._inputs
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
         """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.

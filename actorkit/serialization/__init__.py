@@ -35,4 +35,5 @@ Changes of the code:
 - ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.
 - ``implicit_uses``: finds for it what code uses without naming it.
 - ``view_inputs``: decides whether a view's fingerprint covers all that its values depend on.
+- ``counters``: finds for it the statements that only count.
 """

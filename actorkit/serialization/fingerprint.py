@@ -11,7 +11,7 @@ the walk includes every member of that name in the classes and modules that it h
 costs a slower recovery, and including too little is unlikely. The walk's only side effect is to import modules that the
 user's code would import.
 
-``view_fingerprint`` extends the walk to a ``@published`` method. It decides whether two nodes share a view's values.
+``ViewWalk`` extends the walk to a ``@published`` method. It decides whether two nodes share a view's values.
 """
 
 from __future__ import annotations
@@ -82,11 +82,6 @@ def fingerprint(state: type[Any]) -> bytes:
 def used_by(state: type[Any]) -> tuple[list[Any], set[str]] | None:
     """Return the objects and the attribute names that ``fingerprint`` covers, or ``None`` if there are too many."""
     return CodeWalk(state).used()
-
-
-def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> bytes:
-    """Return a hash of the code that computes a published value from events, and of the value's type."""
-    return ViewWalk(state, entity, method, value_type).digest()
 
 
 class CodeWalk:

@@ -22,6 +22,7 @@ from uuid import UUID
 
 import msgspec
 
+from actorkit.serialization.counters import without_counting
 from actorkit.serialization.fingerprint import ViewWalk
 from actorkit.serialization.values import fields_of
 
@@ -67,9 +68,8 @@ class _Uncovered(Exception):
 class ViewInputs:
     """The inputs of one ``@published`` method."""
 
-    def __init__(self, walk: ViewWalk, entity: type[Any], handlers: Iterable[Any], fingerprint: bytes) -> None:
-        """``handlers`` has the entity's commands and queries. ``fingerprint`` is the one in the view's identity."""
-        self._had_changed = walk.digest() != fingerprint
+    def __init__(self, walk: ViewWalk, entity: type[Any], handlers: Iterable[Any]) -> None:
+        """``walk`` has just computed the fingerprint. ``handlers`` has the entity's commands and queries."""
         self._walk = walk
         self._watched: list[tuple[Callable[[], object], object]] = []
         """How to read each variable that the code may use, and its value in the fingerprint."""
@@ -90,7 +90,7 @@ class ViewInputs:
         context = decimal.getcontext()
         if self._uses_decimals and (context.prec, context.rounding) != _DECIMAL_DEFAULTS:
             return True
-        return self._had_changed or any(read() is not value for read, value in self._watched)
+        return any(read() is not value for read, value in self._watched)
 
     def settings(self) -> list[tuple[Callable[[], object], object]]:
         """Return the variables that hold data and not code. They are few enough to check for each published value."""
@@ -169,7 +169,7 @@ class ViewInputs:
         if not self._walk.is_own(module):
             self._check_library(module, function.__qualname__)
             return
-        for instruction in _instructions(function.__code__):
+        for instruction in without_counting(list(_instructions(function.__code__)), function.__globals__):
             self._check_instruction(instruction, function)
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
             self._watch(name, partial(getattr, cell, "cell_contents"))

@@ -100,7 +100,8 @@ async def test_a_recovery_reads_only_the_newest_snapshot(actor_system):
     journal.results.clear()
     system = await actor_system(Pile, journal=journal)
     assert await system.get(Pile, "a").size() == 2_000
-    [[snapshot]] = journal.results_of("load_snapshots")
+    # The start also looks for view checkpoints, and finds none.
+    [[snapshot]] = filter(None, journal.results_of("load_snapshots"))
     assert snapshot.sequence == 2_000
 
 

@@ -49,6 +49,15 @@ FILE = pathlib.Path("rates")
 def cached():
     return 1
 
+CALLS = 0
+SEEN = [0]
+
+def counts():
+    global CALLS
+    CALLS += 1
+    SEEN[0] += 2
+    RATES["a"] += 1000
+
 def imports():
     import socket
     return socket.gethostname()
@@ -168,6 +177,19 @@ def test_a_later_assignment_is_noticed(program, expression, variable):
     early = module.Meter.text.inputs()
     exec(f"{variable} = 77", vars(module))
     assert early.have_changed()
+    assert module.Meter.text.inputs().have_changed()
+
+
+def test_a_counter_is_an_input_only_where_the_code_reads_it(program):
+    module = program("counts()")
+    module.counts()
+    assert module.Meter.text.inputs().uncovered == ""
+    assert not module.Meter.text.inputs().have_changed()
+
+    assert "SEEN" in program("counts() or SEEN[0]").Meter.text.inputs().uncovered
+
+    module = program("counts() or CALLS")
+    module.counts()
     assert module.Meter.text.inputs().have_changed()
 
 
