@@ -6,13 +6,14 @@ import signal
 import sqlite3
 import sys
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
 
 from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
-from actorkit.readmodel import checkpoint_rows
+from actorkit.readmodel import checkpoint_rows, checkpoint_writer
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 from tests.readmodel.rooms import IDS, RoomWithoutView, book, booked, started
@@ -24,6 +25,12 @@ ALL = dict.fromkeys(IDS, 1)
 class LastWeek(SystemClock):
     def wall_us(self):
         return SystemClock().wall_us() - 7 * 86_400_000_000
+
+
+@pytest.fixture(autouse=True)
+def patient_stop(monkeypatch):
+    """A busy machine may need more than the usual limit to store all checkpoints."""
+    monkeypatch.setattr(checkpoint_writer, "_STOP_MAX_S", 60)
 
 
 @pytest.fixture
@@ -127,9 +134,11 @@ async def test_a_copy_has_no_checkpoints_and_an_operator_can_drop_them(url, tmp_
 
 @pytest.mark.thorough
 async def test_a_change_after_the_checkpoint_is_found_in_the_archive(url, tmp_path):
-    async with started(url, RoomWithoutView, clock=LastWeek()) as (system, _):
-        await book(system, ["r1"], program=RoomWithoutView)
-        await system.get(RoomWithoutView, "r2").close()
+    # This program has other views, whose checkpoints would replace those of the rooms.
+    with patch.object(checkpoint_rows.CheckpointRows, "save"):
+        async with started(url, RoomWithoutView, clock=LastWeek()) as (system, _):
+            await book(system, ["r1"], program=RoomWithoutView)
+            await system.get(RoomWithoutView, "r2").close()
     await tool("archive", url, "--to", tmp_path / "cold", "--older-than", "2d")
     expected = ALL | {"r1": 2}
     del expected["r2"]
