@@ -14,6 +14,7 @@
     │   │   ├── HandlerFailed            the handler raised; its events were discarded
     │   │   └── RecoveryFailed           the entity's state cannot be rebuilt from the journal
     │   └── OutcomeUnknown               the call may or may not have been executed
+    │       ├── ActorFailed              a sharded actor's handler raised; its effects so far remain
     │       └── UnreadableReply          the command was executed, but this release cannot read its reply
     ├── DeclarationError                 an actor, event, state or workflow is declared incorrectly
     │   └── EventMismatch                the classes are incompatible with stored events
@@ -64,6 +65,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 from actorkit._util.deprecation import DeprecatedName, deprecated_names, warn_deprecated
 
 __all__ = [
+    "ActorFailed",
     "ActorStopped",
     "ActorkitError",
     "AppendUncertain",
@@ -348,6 +350,17 @@ class OutcomeUnknown(CallError):
             f"It is unknown whether {self.target} executed the call: {_ended(self.why)} Retry with the same "
             "idempotency key, so that the call takes effect only once."
         )
+
+
+class ActorFailed(OutcomeUnknown):
+    """The handler of a `ShardedActor` began, and raised an exception other than `Rejected`.
+
+    Nothing reverts what the handler had done until then, so a retry may repeat that. If the handler ran in this
+    process, `__cause__` is its exception. You will *not* get this error if `started` fails, which gives `Unavailable`.
+    """
+
+    def __str__(self) -> str:
+        return f"{self.target} began the call, but {_ended(self.why)} Its effects until then remain."
 
 
 class UnreadableReply(OutcomeUnknown):
