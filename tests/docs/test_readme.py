@@ -57,15 +57,10 @@ def test_the_hello_world_runs_as_written_and_remembers(tmp_path: Path) -> None:
 def test_the_tutorial_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -> None:
     block, _ = TUTORIAL_BLOCKS
     runs = [output_of(block, tmp_path) for _ in range(3)]
-    assert [run["totals"] for run in runs] == [
-        "{'ann': 150, 'bob': 7}",
-        "{'ann': 300, 'bob': 14}",
-        "{'ann': 450, 'bob': 21}",
-    ]
-    assert f"`totals: {runs[1]['totals']}`" in TUTORIAL
+    assert [run["now"] for run in runs] == ["150", "300", "450"]
     for printed in runs:
         assert printed["then"] == "100"
-        assert printed["rejected"] == "the account is closed 0"
+        assert printed["rejected"] == "the account is closed {'balance': 0}"
 
 
 @pytest.mark.slow
@@ -80,10 +75,10 @@ async def test_a_hold_of_the_tutorial_is_released_although_nothing_ran_when_it_w
         received = [event.type for event in await journal.read_stream("Wallet/bob", after=0, limit=100)]
     finally:
         await journal.close()
-    held, released = ([event.time_us for event in events if event.type == type] for type in ("held", "released"))
+    held, released = ([event.time_us for event in events if event.type == type] for type in ("Held", "Released"))
     # It was over after 0.5 s, and for a second after that there was no process that could have done it.
     assert [end - begin > 1_000_000 for begin, end in zip(held, released, strict=True)] == [True, True]
-    assert received == ["moved", "moved"]
+    assert received == ["Moved", "Moved"]
 
 
 @pytest.mark.slow
