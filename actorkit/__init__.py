@@ -1,7 +1,8 @@
 """actorkit: virtual actors, event sourcing and durable workflows for asyncio, on SQLite or PostgreSQL.
 
-Start with `ActorSystem`. Define entities with `PersistentActor`, `State` and `Event`, and workflows with `workflow` and
-`step`. `actorkit.projection` builds SQL tables from events, and `actorkit.testing` is the testing kit.
+Start with `ActorSystem`. Define entities with `PersistentActor`, `State` and `Event`, or without events with
+`StateActor`, and workflows with `workflow` and `step`. `actorkit.projection` builds SQL tables from events, and
+`actorkit.testing` is the testing kit.
 
 The packages form layers, and each imports only those below it. `.importlinter` lists and enforces them, and
 `docs/explanation/architecture.md` explains them.
@@ -47,6 +48,7 @@ from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_each, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
+from actorkit.persistence.state_actor import StateActor
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.process import run
 from actorkit.readmodel.presence import Presence
@@ -73,6 +75,7 @@ if TYPE_CHECKING:
     from actorkit.erasure import Erasure, Vault
     from actorkit.limits import Debounce, Limit, Rule
     from actorkit.schedules import Cron, Schedule
+    from actorkit.sharded import ShardedActor
     from actorkit.workers import Worker, Workers
 else:
     _LAZY = {
@@ -84,6 +87,7 @@ else:
         "Rule": "limits",
         "Cron": "schedules",
         "Schedule": "schedules",
+        "ShardedActor": "sharded",
         "Worker": "workers",
         "Workers": "workers",
     }
@@ -152,7 +156,9 @@ __all__ = [
     "RunTerminated",
     "Schedule",
     "Sealed",
+    "ShardedActor",
     "State",
+    "StateActor",
     "StepAttempt",
     "StepFailed",
     "StepHook",

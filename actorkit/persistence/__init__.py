@@ -7,6 +7,7 @@ below. ``actorkit.serialization`` encodes the values, and ``actorkit.sharding`` 
 The API, which ``actorkit`` exports:
 
 - ``actor``: ``PersistentActor``. ``context``: the type of its ``self.context``.
+- ``state_actor``: ``StateActor``, which stores only its latest state, with ``state_records`` and ``newer_fields``.
 - ``commands``: ``@command``, ``@query`` and references. ``events``: ``Event``. ``state``: ``State`` and ``@applies``.
 - ``published``, ``indexes``: values for the read model. ``history``: past states and events. ``settings``: the limits.
 - ``deprecated_context``, ``deprecated_declarations``: the API of earlier releases.

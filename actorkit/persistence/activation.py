@@ -281,7 +281,8 @@ class Activator:
             services.snapshots.ignored(entity.entity_type, entity.stream, sequence, why)
         took_s = services.loop.time() - started_s
         is_slow = took_s > services.settings.snapshot_after_recovery_s
-        if is_slow or (from_archive and services.settings.snapshot_every_events):
+        wants_snapshot = is_slow or (from_archive and services.settings.snapshot_every_events)
+        if wants_snapshot and not entity.entity_type.keeps_state:
             await self._save_snapshot(entity, recovery, took_s)
         return recovery
 

@@ -71,6 +71,8 @@ class PersistentActor(Generic[S, E]):
     """For built-in entities: handlers that actorkit keeps calling by itself. They get no spans, and are not counted."""
     __hides__: ClassVar[frozenset[str]] = frozenset()
     """The members of this class that a subclass defines again, as release 0.1.0 allowed."""
+    __redefines__: ClassVar[frozenset[str]] = frozenset()
+    """The members of this class that one of actorkit's own base classes defines again. It is not inherited."""
     __keep__: ClassVar[timedelta | None] = None
     """How long after a checkpoint or deletion retention keeps the earlier records. ``None`` means for ever."""
     __keeps_deletion__: ClassVar[bool] = False
@@ -110,7 +112,7 @@ class PersistentActor(Generic[S, E]):
             cls.__keep__ = None
             cls.__keeps_deletion__ = False
         for member in list(vars(cls)):
-            if member in _OWN_NAMES and not may_hide(cls, member):
+            if member in _OWN_NAMES and member not in vars(cls).get("__redefines__", ()) and not may_hide(cls, member):
                 raise DeclarationError(
                     f"{cls.__qualname__}.{member} would hide the PersistentActor attribute of the same name. Rename it."
                 )
@@ -122,7 +124,7 @@ class PersistentActor(Generic[S, E]):
             )
         if declared is not None:
             state, events = declared
-            cls.entity_type = EntityType(cls, name or cls.__name__, state, events, _namespace(cls))
+            cls.entity_type = EntityType(cls, name or cls.__name__, state, events, names_around(cls))
 
     # ------------------------------------------------------------------------------------------------- what there is
 
@@ -353,7 +355,7 @@ _OWN_NAMES: Final = frozenset(
 """The attribute names of ``PersistentActor`` and of references, which a subclass must not define."""
 
 
-def _namespace(cls: type[Any]) -> Mapping[str, Any]:
+def names_around(cls: type[Any]) -> Mapping[str, Any]:
     """Return the local names that are visible where the class is defined, to resolve string annotations.
 
     A class in a function refers to that function's locals, which only its frame knows.

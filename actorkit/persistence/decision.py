@@ -53,6 +53,8 @@ class Decider(Protocol):
     state: Any
     sequence: int
     checks: ChangeChecks | None
+    newer_fields: Any
+    """For a ``StateActor``: the ``NewerFields`` of its stored state, or ``None``."""
 
     def new_id(self) -> str:
         """Return a new unique id of 32 hexadecimal digits."""
@@ -254,7 +256,7 @@ class Decision:
                 unwatched = checks.unwatched.get(key, 0)
                 if unwatched:
                     checks.unwatched[key] = unwatched - 1
-                else:
+                elif not entity.entity_type.keeps_state:
                     function = entity.entity_type.functions[call.handler.name]
                     self.watch = checks.watch(key, entity.entity_type, function, entity.state, call.args)
             reply = call.handler.invoke(actor, *call.args)

@@ -37,6 +37,9 @@ _DELETED_KIND: Final = Deleted.event_name, Deleted.event_version
 class EntityType:
     """One entity type: its name, its state and events, its handlers."""
 
+    keeps_state = False
+    """True for a ``StateActor``, whose type is a ``StateType``."""
+
     def __init__(
         self,
         cls: type[Any],
@@ -89,7 +92,7 @@ class EntityType:
                     signature = Signature(cls.__qualname__, member.function, namespace)
                 # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
                 signature.name = member.stored_name
-                invoke = signature.taking_copies(member.function)
+                invoke = self.around(signature.taking_copies(member.function), writes=member.kind.writes)
                 handler = Handler(
                     member.kind,
                     signature,
@@ -120,6 +123,10 @@ class EntityType:
         # A replay skips ``NO_EVENT``.
         self._known["", 0] = _decode_no_event, _nothing
 
+    def around(self, invoke: Callable[..., Any], *, writes: bool) -> Callable[..., Any]:
+        """Return the function that runs a handler, given one that calls the user's method."""
+        return invoke
+
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:
             if event not in state.appliers:
@@ -147,9 +154,11 @@ class EntityType:
         if another release could misread its values. Its schema covers the arguments and the reply, or the published
         value.
         """
+        return self.method_schemas() | {name: schema_of(event) for name, event in self.codec.by_name.items()}
+
+    def method_schemas(self) -> dict[str, Schema]:
         methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published
-        sent = {f".{name}": schema_of(each.as_record()) for name, each in methods.items() if each.depends_on_schema}
-        return sent | {name: schema_of(event) for name, event in self.codec.by_name.items()}
+        return {f".{name}": schema_of(each.as_record()) for name, each in methods.items() if each.depends_on_schema}
 
     @cached_property
     def encoded_schemas(self) -> dict[str, str]:
@@ -255,7 +264,7 @@ def entity_type_of(cls: type[Any]) -> EntityType:
         name = getattr(cls, "__qualname__", repr(cls))
         raise DeclarationError(
             f"{name} is not a concrete entity class. Declare its state and then its events, as in class "
-            f"{name}(PersistentActor[State, Event1 | Event2])."
+            f"{name}(PersistentActor[State, Event1 | Event2]), or only its state, as in StateActor[State]."
         )
     return declared
 

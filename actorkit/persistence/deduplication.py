@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol
 
 from actorkit.errors import CallError, IdempotencyKeyReused, OutcomeUnknown, Overloaded
 from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.failures import checked_rejection, unreadable_reply
 from actorkit.persistence.keys import Keys, Recalled
 from actorkit.persistence.output_gate import OutputGate
@@ -25,6 +26,7 @@ class DeduplicatedEntity(Protocol):
     """The members of an active entity that a ``Deduplicator`` uses."""
 
     stream: str
+    entity_type: EntityType
     sequence: int
     time_us: int
     ended: bool
@@ -102,7 +104,9 @@ class Deduplicator:
         # The activation may have ended before this task started.
         if not entity.ended and entity.waiting is not None:
             if self._resent is None:
-                self._resent = ResentCalls(self._gate.services, entity.stream)
+                self._resent = ResentCalls(
+                    self._gate.services, entity.stream, keeps_state=entity.entity_type.keeps_state
+                )
             await self._resent.look_up(entity.waiting, entity.sequence)
             entity.handle_waiting()
 

@@ -92,7 +92,8 @@ class ChangeChecks:
         method.is_caught = True
         return DeclarationError(
             f"{method.name} changed {path} of {method.entity_type.state.__qualname__} without an event, so a recovery "
-            "would lose the change. Emit an event, and change the state in its @applies method"
+            "would lose the change. Emit an event, and change the state in its @applies method. If the entity needs no "
+            "history, make it a StateActor, whose commands change the state directly"
         )
 
     def warn(self, method: _Method, path: str) -> None:

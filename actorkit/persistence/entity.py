@@ -49,6 +49,7 @@ from actorkit.persistence.services import EntityServices
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
+from actorkit.persistence.state_records import StateType
 from actorkit.persistence.undo.log import UndoLog
 from actorkit.persistence.undo_policy import is_exact_copy
 
@@ -94,6 +95,8 @@ class Entity:
     """The fingerprints of all the entity's idempotency keys, if its activation has read them. The key filter is larger,
     so it takes them over only when the first call needs it.
     """
+    newer_fields: Any = None
+    """For a ``StateActor``: the ``NewerFields`` that each new record must keep, if there are any."""
     deduplicator: Deduplicator | None = None
     left_filter: KeyFilter | None = None
     """The key filter that this activation has left to its successor."""
@@ -358,16 +361,22 @@ class Entity:
             answer.effects = decision.effects
         if decision.attachments and not self._attach(answer, decision.attachments):
             return
-        for event in events:
-            size_bytes = len(event.payload)
-            self.size_bytes += size_bytes
-            services.memory.states_bytes += size_bytes
-        if self.sequence >= self.snapshot_at and events:
-            self._take_snapshot(answer, append)
+        if not self.entity_type.keeps_state:
+            for event in events:
+                size_bytes = len(event.payload)
+                self.size_bytes += size_bytes
+                services.memory.states_bytes += size_bytes
+            if self.sequence >= self.snapshot_at and events:
+                self._take_snapshot(answer, append)
+        elif events:
+            self._resize(len(events[-1].payload))
         self.gate.commit(answer)
 
     def published_value(self, view: Published[Any, Any]) -> Any:
         """Run a ``@published`` method. If it changes the state, set ``is_damaged`` and raise ``DeclarationError``."""
+        entity_type = self.entity_type
+        if isinstance(entity_type, StateType):
+            return entity_type.shown(self, view)
         checks = self.services.checks
         key = id(view)
         unwatched = checks.unwatched.get(key, 0)
@@ -405,7 +414,9 @@ class Entity:
         append = answer.append
         assert append is not None
         self.time_us = append.time_us
-        if append.events:
+        if append.events and self.entity_type.keeps_state:
+            self._resize(len(append.events[-1].payload))
+        elif append.events:
             if answer.attachments and any(attachment.discards_snapshots for attachment in answer.attachments):
                 self._discard_snapshots()
             self._resize(self.size_bytes + sum([len(event.payload) for event in append.events]))
@@ -482,6 +493,9 @@ class Entity:
 
     def _undo_command(self, decision: Decision, version: int) -> bool:
         """Undo a failed command, and have its later calls keep a log. Return False if this call has no usable one."""
+        if self.entity_type.keeps_state:
+            # The handler's wrapper has put the state back. A failure after that is rare, and a recovery is cheap.
+            return not decision.events and self.go_back(self.state, version)
         if decision.events and decision.call.handler.in_transactions:
             self.services.undo.failing.add((self.pid.type, decision.call.handler.name))
         if decision.undo is None:
@@ -592,6 +606,9 @@ class Entity:
         self.time_us = recovery.time_us
         self.recovered_sequence = recovery.sequence
         self._resize(recovery.size_bytes)
+        entity_type = self.entity_type
+        if isinstance(entity_type, StateType) and recovery.record is not None:
+            self.newer_fields = entity_type.newer_fields(recovery.state, recovery.record)
         if kept is not None:
             self.snapshot_at = kept.snapshot_at
             self.displaced = kept.displaced
@@ -615,6 +632,9 @@ class Entity:
     def _state_to_keep(self) -> KeptState | None:
         # A built-in entity keeps no undo logs, and has data of one activation outside its state.
         if self.is_damaged or self.state is None or not self.entity_type.cls.__in_transactions__:
+            return None
+        if self.entity_type.keeps_state:
+            # Its recovery reads one record.
             return None
         changes = self.gate.unacknowledged()
         size_bytes = self.size_bytes

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar, cast, dataclass_transform, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast, dataclass_transform, overload
 
 import msgspec
 from msgspec import NODEFAULT
@@ -34,6 +34,9 @@ from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
+
+if TYPE_CHECKING:
+    from actorkit.persistence.state_actor import StateActor
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
@@ -122,14 +125,24 @@ class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
     """The older version in which ``@downcasts`` stores new events, and the downcaster; ``None`` without one."""
 
 
-def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
+def _versioned(cls: type[Any]) -> tuple[type[Event], str]:
+    """Return the event class that holds the versions of an event or of a ``StateActor``, and its name for errors."""
+    if isinstance(cls, type) and issubclass(cls, Event):
+        return cls, f"Event {cls.event_name!r}"
+    record = getattr(getattr(cls, "entity_type", None), "record", None)
+    if record is None:
+        raise DeclarationError(f"{cls!r} has no schema version. Give an event class or a StateActor class.")
+    return record, f"The state of {cls.__qualname__}"
+
+
+def upcasts(event: type[Event] | type[StateActor[Any]], *, version: int) -> Callable[[U], U]:
     """Declare a function that converts stored events of one schema version to the next.
 
     The function takes and returns the event's fields as a dict of plain MessagePack values. It runs on every replay, so
     it must be deterministic. Upcasters are chained up to the event's current version.
 
     Args:
-        event: The event class.
+        event: The event class, or the `StateActor` class whose state is converted.
         version: The version that the function reads. It returns `version + 1`.
 
     Returns:
@@ -138,23 +151,24 @@ def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     Raises:
         DeclarationError: `version` is not below the class's version, or already has an upcaster.
     """
+    record, subject = _versioned(event)
 
     def register(function: U) -> U:
-        if not 1 <= version < event.event_version:
+        if not 1 <= version < record.event_version:
             raise DeclarationError(
-                f"Event {event.event_name!r} cannot have an upcaster from version {version}, because its current "
-                f"version is {event.event_version}. Give the older version that the upcaster reads, or raise the "
-                "event's version."
+                f"{subject} cannot have an upcaster from version {version}, because its current "
+                f"version is {record.event_version}. Give the older version that the upcaster reads, or raise the "
+                "class's version."
             )
-        if version in event.event_upcasters:
-            raise DeclarationError(f"Event {event.event_name!r} has two upcasters from version {version}. Remove one.")
-        event.event_upcasters[version] = function
+        if version in record.event_upcasters:
+            raise DeclarationError(f"{subject} has two upcasters from version {version}. Remove one.")
+        record.event_upcasters[version] = function
         return function
 
     return register
 
 
-def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
+def downcasts(event: type[Event] | type[StateActor[Any]], *, version: int) -> Callable[[U], U]:
     """Declare a function that stores new events in an older schema version, for a rolling upgrade.
 
     Nodes that know only the older version can then still read them. Roll out a new version in two releases. The first
@@ -162,7 +176,7 @@ def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     fails if its event would change on the way down and back up.
 
     Args:
-        event: The event class.
+        event: The event class, or the `StateActor` class whose state is converted.
         version: The version to store. The function takes the event's fields as a dict, and returns the fields of this
             version.
 
@@ -172,18 +186,17 @@ def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     Raises:
         DeclarationError: `version` is not below the class's version, or the class already has a downcaster.
     """
+    record, subject = _versioned(event)
 
     def register(function: U) -> U:
-        if not 1 <= version < event.event_version:
+        if not 1 <= version < record.event_version:
             raise DeclarationError(
-                f"Event {event.event_name!r} cannot be downcast to version {version}. Give a version below its current "
-                f"version {event.event_version}."
+                f"{subject} cannot be downcast to version {version}. Give a version below its current "
+                f"version {record.event_version}."
             )
-        if event.event_downcaster is not None:
-            raise DeclarationError(
-                f"Event {event.event_name!r} has two downcasters. Keep only the one for the oldest running release."
-            )
-        event.event_downcaster = version, function
+        if record.event_downcaster is not None:
+            raise DeclarationError(f"{subject} has two downcasters. Keep only the one for the oldest running release.")
+        record.event_downcaster = version, function
         return function
 
     return register
@@ -319,8 +332,12 @@ class EventCodec:
                 )
             fields = cast("dict[str, Any]", upcast)
         if has_zones:
-            return converted(fields, event)
-        return msgspec.convert(fields, event, dec_hook=loaded)
+            return converted(fields, self.decoded_class(event))
+        return msgspec.convert(fields, self.decoded_class(event), dec_hook=loaded)
+
+    def decoded_class(self, event: type[Event]) -> type[Any]:
+        """Return the class to which the records of this event class are decoded."""
+        return event
 
 
 def _describe_upcaster(upcaster: Upcaster, step: int) -> str:

@@ -20,7 +20,7 @@ from actorkit.journal.engine.checksums import (
     MISMATCH,
 )
 from actorkit.journal.parts import EventReader, parts_of
-from actorkit.journal.protocols import EventPage, Store
+from actorkit.journal.protocols import EventPage, NewEvent, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import restore_in_slices
@@ -46,6 +46,8 @@ class Recovery(msgspec.Struct):
     """True if the last event is a deletion."""
     snapshot_bytes: int = 0
     """The stored size of the snapshot that was used."""
+    record: NewEvent | None = None
+    """For a ``StateActor``: the last record."""
 
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
         """Apply the next page of events to the state."""
@@ -61,6 +63,9 @@ class Recovery(msgspec.Struct):
             self.sequence = page.sequences[-1]
             self.time_us = page.time_us
             self.events_read += applied
+            if entity_type.keeps_state:
+                self.record = NewEvent(*page.kinds[-1], page.payloads[-1])
+                self.size_bytes = 0
             self.size_bytes += sum(map(len, page.payloads[-applied:]))
 
 
@@ -97,6 +102,9 @@ async def recover(
         return True
 
     replay = partial(_replay, store, events, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
+    if entity_type.keeps_state:
+        # Each record has the whole state, so even one page of them may be large.
+        await skip_to_start()
     try:
         await replay(None if recovery.sequence else skip_to_start)
     except (EventError, JournalCorrupt):

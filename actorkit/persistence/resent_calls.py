@@ -12,7 +12,7 @@ from itertools import islice
 from operator import sub
 from typing import Any, Final, Literal
 
-from actorkit.errors import JournalError, Unavailable
+from actorkit.errors import JournalError, OutcomeUnknown, Unavailable
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import settlements_of
@@ -24,6 +24,8 @@ _GAP_MAX_US: Final = 1_000_000
 
 The cap limits the effect of a clock jump.
 """
+STATES_KEPT_S: Final = 6.0
+"""The least time for which retention keeps the record of a ``StateActor``. It exceeds a call's default deadline."""
 _CALLS_AT_ONCE: Final = 512
 """One outbox read checks the resent messages in at most this many of an entity's waiting calls."""
 
@@ -31,9 +33,10 @@ _CALLS_AT_ONCE: Final = 512
 class ResentCalls:
     """Finds out which resent calls one entity has already handled. It exists only while such calls wait."""
 
-    __slots__ = ("_closed", "_commands", "_deliveries", "_services", "_stream")
+    __slots__ = ("_closed", "_commands", "_deliveries", "_keeps_state", "_services", "_stream")
 
-    def __init__(self, services: EntityServices, stream: str) -> None:
+    def __init__(self, services: EntityServices, stream: str, *, keeps_state: bool) -> None:
+        self._keeps_state = keeps_state
         self._services = services
         self._stream = stream
         self._closed = False
@@ -131,6 +134,8 @@ class ResentCalls:
                 times_us = await self._search(first, last, missing, found)
             if len(times_us) <= last - first:
                 # The earlier events are removed or archived.
+                if self._keeps_state and not self._closed:
+                    self._fail_undecidable([call for call in again if call.command_id in missing], times_us + newer_us)
                 break
             gaps_us = list(map(sub, times_us[1:] + newer_us, times_us))
             is_smooth = min(gaps_us, default=0) >= 0 and max(gaps_us, default=0) <= _GAP_MAX_US
@@ -141,6 +146,20 @@ class ResentCalls:
             newer_us = times_us[:1]
             last = first - 1
         return found
+
+    def _fail_undecidable(self, calls: Iterable[Call[Any]], times_us: Sequence[int]) -> None:
+        """Fail the calls whose record retention may have removed. ``times_us`` begins with the oldest record's time."""
+        services = self._services
+        for call in calls:
+            age_s = services.loop.time() - call.begun_s
+            earliest_us = services.clock.wall_us() - (age_s + services.settings.clocks_differ_max_s) * 1e6
+            if age_s < STATES_KEPT_S or (times_us and times_us[0] < earliest_us) or call.progress != "queued":
+                continue
+            why = (
+                "the command was sent again after its StateActor's earlier states were removed, so it may have taken "
+                "effect. Give an idempotency key to a command with a long deadline"
+            )
+            call.fail(OutcomeUnknown(self._stream, why))
 
     async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
         """Try to rule out the events ``first`` to ``last`` by reading only their metadata.

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import field
 
 from actorkit.errors import DeclarationError
-from actorkit.persistence.events import Event
+from actorkit.persistence.events import Event, added
 
 S = TypeVar("S", bound="State")
 E = TypeVar("E", bound=Event)
@@ -24,13 +24,13 @@ class _Marked(Protocol):
     applies_event: type[Event]
 
 
-@dataclass_transform(field_specifiers=(field,))
+@dataclass_transform(field_specifiers=(field, added))
 class State(msgspec.Struct):
     """The base class of entity states: mutable records in which every field has a default.
 
     Write one `@applies` method for each event. It runs when the event is emitted and on every replay, so it must be
     deterministic and only change the state. It must not do I/O, read a clock, use randomness, or reject an event that
-    was once accepted.
+    was once accepted. The state of a `StateActor` needs no such methods.
     """
 
     appliers: ClassVar[dict[type[Event], Apply]] = {}

@@ -41,7 +41,7 @@ def may_change_without_events(entity_type: EntityType) -> bool:
     """Return whether a live state may differ from a replay, through a handler, a published method or a cache."""
     cls: Any = entity_type.cls
     state: Any = entity_type.state
-    if not cls.__in_transactions__:
+    if not cls.__in_transactions__ or entity_type.keeps_state:
         return False
     if any(changes_implicitly(each, state) for each in classes_in(state)):
         return True
@@ -52,7 +52,7 @@ def may_change_without_events(entity_type: EntityType) -> bool:
 def uses_other_packages(entity_type: EntityType) -> bool:
     """Return whether a handler or a published method uses a package whose functions may change their arguments."""
     state: Any = entity_type.state
-    if not entity_type.cls.__in_transactions__:
+    if not entity_type.cls.__in_transactions__ or entity_type.keeps_state:
         return False
     try:
         reached = reach(_methods(entity_type), entity_type.cls, state)

@@ -34,6 +34,8 @@ class Checkpoint(Event, name="actorkit.Checkpoint"):
 
 
 DELETED: Final = NewEvent(Deleted.event_name, Deleted.event_version, b"\x80")
+STATE_RECORD: Final = Checkpoint.event_name
+"""The name of a ``StateActor``'s record, whose payload is the state itself. See ``state_records.py``."""
 STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name})
 
 

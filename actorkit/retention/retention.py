@@ -2,7 +2,8 @@
 
 It removes finished runs, earlier histories of runs, and old records of built-in entities. It removes the events of a
 deleted entity if its type sets ``keep_deleted``. It also removes expired idempotency keys if their entity is deleted or
-has no events, and the expired records that transactions leave where they emit no event.
+has no events, and the expired records that transactions leave where they emit no event. ``latest_states.py`` removes
+the earlier states of a ``StateActor``.
 
 Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
 deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
@@ -13,47 +14,37 @@ later one, on any node.
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Container, Mapping
+from contextlib import aclosing, suppress
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final
 
 import structlog
 
 from actorkit._util.tasks import Tasks, log_crash
-from actorkit.errors import ActorkitError, JournalError, JournalFailed
-from actorkit.ids import PersistenceId
+from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.archive.log import find_archive
 from actorkit.journal.partitioned.groups import PerPartition, in_partition
-from actorkit.journal.parts import Removals, parts_of
-from actorkit.journal.protocols import Feature, Store
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
 from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
+from actorkit.retention.latest_states import StateSweeper
+from actorkit.retention.sweeper import INTERVAL_MAX_S, Job, Sweeper
 from actorkit.retention.trimming import ReadRun, Trimmer
 from actorkit.sharding.region import Region
-
-T = TypeVar("T")
 
 _log = structlog.get_logger("actorkit.retention")
 
 _SWEEPS_PER_KEEP: Final = 10
 _INTERVAL_MIN_S: Final = 0.5
-_INTERVAL_MAX_S: Final = 3600.0
 _FIRST_SWEEP_MAX_S: Final = 30.0
 """The longest delay of the first sweep, so that a node that restarts often still sweeps."""
-_LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
-"""How often ``_LeftoverSweeper`` runs.
-
-The interval is long because each sweep lists every entity, and idempotency keys last for over a day anyway.
-"""
-_LISTED_AT_ONCE: Final = 1_000
-_STREAMS_AT_ONCE: Final = 32
-_POSTPONED_MAX: Final = 100_000
+_LAST_SWEEP_MAX_S: Final = 2.0
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
@@ -78,7 +69,7 @@ class Retention:
         self._services = services
         self._run_sweeper = run_sweeper
         self._read_run = read_run
-        self._sweepers: list[_Sweeper] = []
+        self._sweepers: list[Sweeper] = []
         self._types: set[str] = set()
         self._expiring: set[str] = set()
         """The types that have a retention period."""
@@ -99,9 +90,11 @@ class Retention:
 
         history_sweeper = self._run_sweeper if entity_type.cls.__is_run__ else HistorySweeper
 
-        def sweepers(partition: int) -> list[_Sweeper]:
-            job = _Job(entity_type, partition, self._region, self._services, removing, self._read_run, self._erase)
+        def sweepers(partition: int) -> list[Sweeper]:
+            job = Job(entity_type, partition, self._region, self._services, removing, self._read_run, self._erase)
             leftovers = _LeftoverSweeper(job, self._expiring)
+            if entity_type.keeps_state:
+                return [StateSweeper(job), leftovers]
             if keep is None:
                 return [leftovers]
             return [history_sweeper(job, keep), leftovers]
@@ -141,137 +134,27 @@ class Retention:
     async def close(self) -> None:
         self._is_closed = True
         await self._tasks.close()
+        # A program that runs only briefly removes here the states that its earlier runs have left.
+        sweepers = [each for each in self._sweepers if isinstance(each, StateSweeper)]
+        if sweepers:
+            # The next run continues an interrupted sweep.
+            with suppress(TimeoutError, JournalError):
+                async with asyncio.timeout(_LAST_SWEEP_MAX_S):
+                    for sweeper in sweepers:
+                        await sweeper.sweep()
 
 
-class _Job(NamedTuple):
-    """The entity type and the partition of one sweeper, and the parts that it works with."""
-
-    entity_type: EntityType
-    partition: int
-    region: Region
-    services: EntityServices
-    removing: Removals
-    read_run: ReadRun
-    erase: Callable[[str, int], Awaitable[None]]
-
-
-class _Sweeper(ABC):
-    """Periodically removes one kind of expired record, for one entity type in one partition."""
-
-    _first_s = _postponed_s = _INTERVAL_MAX_S
-    _interval_s = _LEFTOVERS_INTERVAL_S
-
-    def __init__(self, job: _Job) -> None:
-        self._partition = job.partition
-        self._region = job.region
-        self._services = job.services
-        self._removing = job.removing
-        self._read_run = job.read_run
-        self.type = job.entity_type.name
-        self._lock = asyncio.Lock()
-        self._postponed: dict[str, int] = {}
-        """The entities whose records are still needed or could not be read, each with the time of the next check."""
-        self.faulty: set[str] = set()
-        """The entities whose removal is postponed because of an error."""
-        self.has_failed = False
-
-    async def run(self) -> None:
-        await asyncio.sleep(self._first_s)
-        while True:
-            has_failed = True
-            try:
-                await self.sweep()
-                has_failed = False
-            except JournalFailed:
-                raise
-            except JournalError as error:
-                _log.warning("retention.interrupted", type=self.type, why=str(error))
-            except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention
-                _log.exception("retention.failed", type=self.type)
-            self.has_failed = has_failed
-            await asyncio.sleep(self._first_s if has_failed else self._interval_s)
-
-    async def sweep(self) -> None:
-        async with self._lock:
-            if not self._region.served_shards:
-                return
-            services = self._services
-            now_us = services.clock.wall_us()
-            self._postponed = {stream: at_us for stream, at_us in self._postponed.items() if at_us > now_us}
-            trimmer = Trimmer(services.store, self._removing, services.settings, now_us, self._read_run)
-            await self._sweep(trimmer, now_us)
-            self.faulty.intersection_update(self._postponed)
-            self.has_failed = False
-
-    @abstractmethod
-    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
-
-    async def _turn_on(self, feature: Feature) -> bool:
-        return not await self._services.features.require(feature)
-
-    async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
-        """Read the next page of a listing of this sweeper's partition."""
-        page = partial(read, after=after, limit=_LISTED_AT_ONCE)
-        return await in_partition(self._services.store, self._partition, page)
-
-    async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
-        """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""
-        while removals := list((await self._each(streams, plan)).values()):
-            results = await self._removing.remove_records(removals)
-            done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
-            for removal in done:
-                self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
-                if removal.whole:
-                    self._passivate(removal.stream)
-            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
-
-    def _passivate(self, stream: str) -> None:
-        """Passivate an entity whose records were all removed, if it is idle.
-
-        A busy entity stays: its next append conflicts with the journal, which makes it recover.
-        """
-        entity = self._region.memory.here.get(PersistenceId.parse(stream))
-        if entity is not None and entity.idle:
-            self._region.memory.remove(entity)
-
-    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
-        due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
-        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
-
-    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
-        """Run ``work`` for each entity concurrently, and return the results.
-
-        An entity for which ``work`` fails or returns ``None`` is postponed, and does not stop the others.
-        """
-        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
-        found: dict[str, T] = {}
-        for stream, result in zip(streams, results, strict=True):
-            self.faulty.discard(stream)
-            if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
-                _log.warning("retention.postponed", entity=stream, why=str(result))
-            elif isinstance(result, BaseException):
-                raise result
-            elif result is not None:
-                found[stream] = result
-                continue
-            if len(self._postponed) < _POSTPONED_MAX:
-                self._postponed[stream] = self._services.clock.wall_us() + int(self._postponed_s * 1e6)
-                if result is not None:
-                    self.faulty.add(stream)
-        return found
-
-
-class HistorySweeper(_Sweeper):
+class HistorySweeper(Sweeper):
     """Removes the records that precede an entity's deletion or checkpoint, once they are older than ``__keep__``."""
 
-    def __init__(self, job: _Job, keep: timedelta) -> None:
+    def __init__(self, job: Job, keep: timedelta) -> None:
         super().__init__(job)
         self._keeps_deletion = job.entity_type.cls.__keeps_deletion__
         self._erase = job.erase
         self._keep = keep
-        self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
+        self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), INTERVAL_MAX_S)
         self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
-        self._postponed_s = min(keep.total_seconds(), _INTERVAL_MAX_S)
+        self._postponed_s = min(keep.total_seconds(), INTERVAL_MAX_S)
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         until_us = max(now_us - self._keep // _MICROSECOND, 0)
@@ -312,16 +195,17 @@ class HistorySweeper(_Sweeper):
         await self._remove(list(starts), plan)
 
 
-class _LeftoverSweeper(_Sweeper):
+class _LeftoverSweeper(Sweeper):
     """Removes the expired command outcomes of entities that are deleted or have no events.
 
     For example, a call leaves such an outcome if it arrives after its run was removed. Of other entities,
     it removes the expired outcomes of transactions.
     """
 
-    def __init__(self, job: _Job, expiring: Container[str]) -> None:
+    def __init__(self, job: Job, expiring: Container[str]) -> None:
         super().__init__(job)
         self._expiring = expiring
+        self._keeps_state = job.entity_type.keeps_state
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""
@@ -344,6 +228,9 @@ class _LeftoverSweeper(_Sweeper):
                 for streams in self._batches(each.stream for each in page if each.has_outcomes):
                     await self._each(streams, partial(self._remove_shares, trimmer, archived))
             is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
+            if self._keeps_state:
+                # Only a later state lets ``StateSweeper`` remove these. As for a deleted entity, the stream stays.
+                is_deleted = {each.stream: True for each in page if each.has_outcomes} | is_deleted
             for streams in self._batches(is_deleted):
                 await self._remove(streams, partial(plan, is_deleted))
 

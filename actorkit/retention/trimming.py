@@ -8,6 +8,7 @@ step.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
@@ -114,6 +115,30 @@ class Trimmer:
         first_kept = events[cut]
         gaps = gaps_of(events[:cut] + free)
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
+
+    async def next_states(
+        self, shard: int, epoch: int, records: Sequence[Recorded], until_us: int, *, has_more: bool
+    ) -> Removal | None:
+        """Select those of a ``StateActor``'s oldest ``records`` that were replaced up to ``until_us``.
+
+        The work is done when the returned ``Removal`` has ``completes`` set. Return ``None`` if all are still needed.
+        """
+        replaced = [record for record, following in pairwise(records) if following.time_us <= until_us]
+        cut = await self._count_needless(replaced)
+        kept = records[cut]
+        if cut:
+            # Only the earlier records can still help with a damaged state.
+            check_sound(kept)
+        outcomes = await self._removing.read_outcomes(
+            kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
+        )
+        free = [record for record in outcomes if not await self._is_needed(record)]
+        is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1)
+        completes = not is_held_up and len(free) == len(outcomes) < _RECORDS_AT_ONCE
+        if not (cut or free or completes):
+            return None
+        gaps = gaps_of([*records[:cut], *free])
+        return Removal(shard, epoch, kept.stream, kept.position, gaps, kept.sequence - 1, completes)
 
     async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
         """Select the next expired command outcomes to remove, for an entity that is deleted or has no events.

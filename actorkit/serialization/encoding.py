@@ -129,14 +129,15 @@ class Encoding:
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
-    def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
+    def store(self, value: Any, name: str = "", limit_depth: bool = True, encoded: bytes = b"") -> tuple[bytes, Any]:
         """Return the encoded value, and an equal copy that shares no mutable object with ``value``.
 
         Raises ``TypeError`` if the value does not survive the round trip, and its subclass ``ValueTooLarge`` if it is
-        too large or too deep. The message names the offending part by its path, which starts with ``name``.
+        too large or too deep. The message names the offending part by its path, which starts with ``name``. A caller
+        that has just called ``encode`` passes the result as ``encoded``.
         """
         try:
-            data = self.encode(value)
+            data = encoded or self.encode(value)
             if len(data) > DEPTH_MAX:  # each level of nesting takes at least one byte
                 check_size(name or "the value", data)
                 if self._may_be_deep and limit_depth and is_deeper_than(value, DEPTH_MAX):

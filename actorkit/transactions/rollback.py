@@ -17,7 +17,7 @@ _COPIED_MAX_BYTES: Final = 100_000
 class Rollback:
     """An entity's version, and an undo log. Where such a log does not work, a small state is copied instead."""
 
-    __slots__ = ("_copy", "_entity", "log", "version")
+    __slots__ = ("_copy", "_entity", "_newer_fields", "log", "version")
 
     def __init__(self, entity: Entity, handlers: Sequence[str]) -> None:
         """Prepare for running these handlers. With none, only a recovery can undo events."""
@@ -25,7 +25,10 @@ class Rollback:
         self.version = entity.sequence
         self._copy: bytes | None = None
         self.log: UndoLog | None = None
-        if handlers:
+        self._newer_fields = entity.newer_fields
+        if entity.entity_type.keeps_state:
+            self._copy = entity.entity_type.state_encoding.encode(entity.state)
+        elif handlers:
             policy = entity.services.undo
             self.log = policy.begin(entity.entity_type, entity.state, handlers)
             is_doubtful = self.log.why_incomplete or entity.entity_type in policy.irreversible
@@ -42,6 +45,11 @@ class Rollback:
         entity = self._entity
         if entity.sequence == self.version and not has_failed:
             return True
+        if entity.entity_type.keeps_state:
+            assert self._copy is not None
+            entity.state = entity.entity_type.state_encoding.decode(self._copy)
+            entity.newer_fields = self._newer_fields
+            return entity.go_back(entity.state, self.version)
         if self.log is not None and entity.undo(self.log, self.version):
             return True
         if self._copy is not None and not has_failed:

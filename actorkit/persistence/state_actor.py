@@ -1,0 +1,102 @@
+"""``StateActor``, the base class of entities that store only their latest state."""
+
+from __future__ import annotations
+
+from typing import Any, Never, TypeVar, get_args, get_origin
+
+from actorkit.errors import DeclarationError
+from actorkit.persistence.actor import PersistentActor, names_around
+from actorkit.persistence.decision import decision_of
+from actorkit.persistence.state import State
+from actorkit.persistence.state_records import StateType
+
+S = TypeVar("S", bound=State)
+
+
+class StateActor(PersistentActor[S, Never]):
+    """The base class of entities without events: a command changes ``self.state``, and the latest state is stored.
+
+    ::
+
+        class Counter(StateActor[Count]):
+            @command
+            def add(self, n: int) -> int:
+                self.state.total += n
+                return self.state.total
+
+    The reply is sent once the state is durable. If the command raises, its changes are undone. Everything else works
+    as for a ``PersistentActor``, but there is no past: earlier states are removed in the background. A state may have
+    256,000 bytes.
+
+    The class line takes ``name``, the stored name of the entity type, and ``version``, the schema version of the state.
+    Raise the version when stored states no longer match the class, and convert them with ``upcasts``.
+    """
+
+    __redefines__ = frozenset({"state", "emit"})
+    __emptied__ = b""
+    """The encoded state after the last ``delete``. A default factory may give another value each time."""
+
+    def __init_subclass__(cls, *, name: str | None = None, version: int = 1, **kwargs: Any) -> None:
+        if "keep_deleted" in kwargs:
+            raise DeclarationError(
+                f"{cls.__qualname__} is a StateActor, which keeps no past, so keep_deleted has no meaning. Remove it."
+            )
+        super().__init_subclass__(**kwargs)
+        # Versions never repeat, so views and write tokens can rely on them.
+        cls.__keeps_deletion__ = True
+        for base in vars(cls).get("__orig_bases__", ()):
+            if get_origin(base) is not StateActor:
+                continue
+            [state] = get_args(base)
+            if isinstance(state, TypeVar):
+                continue
+            if not (isinstance(state, type) and issubclass(state, State)):
+                raise DeclarationError(
+                    f"{cls.__qualname__} declares {state!r} as its state. Derive that class from actorkit.State."
+                )
+            cls.entity_type = StateType(cls, name or cls.__name__, state, version, names_around(cls))
+
+    @property
+    def state(self) -> S:
+        """The current state. A command may change it in place, or assign another instance of its class.
+
+        Do not keep the object or its parts beyond the call: the next call gets a new one.
+        """
+        state: S = self._entity.state
+        return state
+
+    @state.setter
+    def state(self, state: S) -> None:
+        entity = self._entity
+        decision_of(entity, "replaces the state")
+        declared = entity.entity_type.state
+        if type(state) is not declared:
+            raise TypeError(
+                f"The state of {type(self).__qualname__} must be a {declared.__qualname__}, not a "
+                f"{type(state).__qualname__}. To remove the entity, call self.delete()"
+            )
+        entity.state = state
+
+    def delete(self) -> None:
+        """Delete this entity: its state becomes empty, and its reminders, published values and rows disappear.
+
+        The stored states are removed in the background. The id can be used again, in the same command or a later one,
+        and ``version`` keeps counting. If the class has its own command named ``delete``, call ``super().delete()``.
+
+        Raises:
+            RuntimeError: It was called outside a command.
+        """
+        entity = self._entity
+        decision_of(entity, "deletes the entity")
+        # The handler may still hold the old state, for example to return it.
+        entity.state = entity.entity_type.new_state()
+        super().delete()
+        entity.newer_fields = None
+        self.__emptied__ = entity.entity_type.state_encoding.encode(entity.state)
+
+    def emit(self, *events: Never) -> None:
+        """Raise ``DeclarationError``, because a ``StateActor`` has no events."""
+        raise DeclarationError(
+            f"{type(self).__qualname__} is a StateActor, which has no events. Change self.state instead, or make it a "
+            "PersistentActor"
+        )

@@ -1,0 +1,257 @@
+"""``StateType``, the entity type of a ``StateActor``, and the one kind of record that it stores.
+
+The record is a checkpoint, so recovery, retention and the tools of every release treat it as a stream start. Its
+payload is the state as a map of fields, and its version is that of the state's schema. ``StateType.record`` is an event
+class without fields, which only carries that version, the upcasters and the downcaster.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+
+from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.journal.protocols import EventPage, NewEvent
+from actorkit.logs import here
+from actorkit.persistence.decision import Decision
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.events import Event, EventMeta
+from actorkit.persistence.newer_fields import NewerFields, find_newer_fields
+from actorkit.persistence.published import Published, Shown
+from actorkit.persistence.state import State
+from actorkit.persistence.stream_starts import DELETED, STATE_RECORD, EntityCodec, StartsStream
+from actorkit.serialization import plain, zones
+from actorkit.serialization.comparison import find_difference
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.schemas import Schema, schema_of
+from actorkit.serialization.values import find_alteration
+
+STATE_MAX_BYTES: Final = 256_000
+"""The largest encoded state. Each command that changes a state encodes, checks and stores all of it."""
+_UNENCODABLE: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError, AttributeError)
+
+
+class _StateCodec(EntityCodec):
+    """Decodes a state's record to an instance of the state class."""
+
+    def __init__(self, record: type[Event], state: type[State], encoding: Encoding) -> None:
+        super().__init__(())
+        self._state = state
+        self.by_name[STATE_RECORD] = record
+        self.encodings[record] = encoding
+        # This takes the place of the decoder for the checkpoints of built-in entities.
+        del self._current[STATE_RECORD, 1]
+        self._current[STATE_RECORD, record.event_version] = encoding.decode
+
+    def decoded_class(self, event: type[Event]) -> type[Any]:
+        return self._state
+
+
+class StateType(EntityType):
+    """An entity type that stores only its latest state.
+
+    Between calls, an entity's state is always the decoded form of some bytes. Each handler's state object is replaced
+    by a new decoded copy afterwards, so nothing that the handler has kept or returned can reach the next call.
+    """
+
+    keeps_state = True
+
+    def __init__(
+        self, cls: type[Any], name: str, state: type[State], version: int, namespace: Mapping[str, Any]
+    ) -> None:
+        if type(version) is not int or version < 1:
+            raise DeclarationError(f"The version of {cls.__qualname__} must be a whole number from 1, not {version!r}.")
+        if state.__struct_config__.frozen or state.__struct_config__.array_like:
+            raise DeclarationError(
+                f"{state.__qualname__} is the state of a StateActor, so it cannot be frozen or array_like. Remove that "
+                "option."
+            )
+        self.record: type[Event] = EventMeta(cls.__name__, (Event,), {}, name=STATE_RECORD, version=version)
+        super().__init__(cls, name, state, (), namespace)
+        self.codec = _StateCodec(self.record, state, self.state_encoding)
+        self._stored_names = frozenset(state.__struct_encode_fields__)
+        try:
+            self.state_encoding.store(state(), state.__qualname__)
+        except TypeError as error:
+            raise DeclarationError(
+                f"The defaults of {state.__qualname__} cannot be stored: {error}. Correct the default or its type."
+            ) from error
+
+    @cached_property
+    def schemas(self) -> dict[str, Schema]:
+        # A stored field that the class lacks counts as a newer release's, so removing one needs a new version.
+        records = tuple(msgspec.structs.replace(each, closed=True) for each in schema_of(self.state))
+        return self.method_schemas() | {STATE_RECORD: records}
+
+    # --------------------------------------------------------------------------------------------------------- writing
+
+    def around(self, invoke: Callable[..., Any], *, writes: bool) -> Callable[..., Any]:
+        """Wrap a handler, so that a command stores its change, a query makes none, and a failure leaves none."""
+        encode = self.state_encoding.encode
+        decode = self.state_encoding.decode
+
+        def run(actor: Any, *args: Any) -> Any:
+            decision: Any = here.decision
+            entity = decision.entity
+            before = encode(entity.state)
+            newer_fields = entity.newer_fields
+            try:
+                reply = invoke(actor, *args)
+                if not writes:
+                    self._check_unchanged(entity.state, before, decision.call.handler.signature.where)
+                elif self._store_if_changed(decision, before, actor.__emptied__):
+                    return reply
+            except BaseException:
+                entity.state = decode(before)
+                entity.newer_fields = newer_fields
+                raise
+            entity.state = decode(before)
+            return reply
+
+        return run
+
+    def _store_if_changed(self, decision: Decision, before: bytes, emptied: bytes) -> bool:
+        """Add the state's record to a command that needs one. Return False if the state is still ``before``.
+
+        ``emptied`` is the state as the last deletion has left it.
+        """
+        entity = decision.entity
+        events = decision.events
+        state = entity.state
+        encoding = self.state_encoding
+        try:
+            data = encoding.encode(state)
+        except _UNENCODABLE:
+            # The full check below names the field.
+            data = b""
+        if events and events[-1] is DELETED:
+            if data == emptied:
+                entity.state = encoding.decode(data)
+                return True
+        elif data == before and (events or not (decision.sends or decision.reminders)):
+            # A command that only sends stores the state too. Retention could not remove a record of another kind.
+            return False
+        if len(data) > STATE_MAX_BYTES:
+            raise self._too_large(len(data))
+        try:
+            payload, entity.state = encoding.store(state, "state", encoded=data)
+        except ValueTooLarge:
+            raise
+        except TypeError as error:
+            raise DeclarationError(
+                f"A value in {self.state.__qualname__} does not match its declared type: {error}"
+            ) from error
+        version = self.record.event_version
+        if self.record.event_downcaster is not None:
+            version, payload = self._lowered(entity.state, payload)
+        if entity.newer_fields is not None:
+            payload = entity.newer_fields.added_to(payload, self.state.__qualname__)
+        decision.count(len(payload))
+        deletes = bool(events) and DELETED in events
+        events.append(NewEvent(STATE_RECORD, version, payload))
+        entity.sequence += 1
+        decision.attach(StartsStream(entity.sequence, deletes, feature="retention", fails_without_feature=True))
+        return True
+
+    def _too_large(self, size_bytes: int) -> ValueTooLarge:
+        return ValueTooLarge(
+            f"The state of {self.cls.__qualname__} would have {size_bytes:,} bytes, and the limit for a StateActor is "
+            f"{STATE_MAX_BYTES:,}, because each command stores all of it. Use a PersistentActor, which stores only "
+            "changes, or split the state among several ids"
+        )
+
+    def record_of(self, state: State) -> NewEvent:
+        """Return the record that holds a state, in the class's own version. Raises ``TypeError`` for a wrong value."""
+        payload, _ = self.state_encoding.store(state, "state")
+        return NewEvent(STATE_RECORD, self.record.event_version, payload)
+
+    def _lowered(self, state: State, payload: bytes) -> tuple[int, bytes]:
+        """Downcast an encoded state. Raises ``DeclarationError`` if upcasting would not give the same state again."""
+        assert self.record.event_downcaster is not None
+        version, downcaster = self.record.event_downcaster
+        what = f"{self.state.__qualname__} cannot be stored in version {version}"
+        try:
+            fields = msgspec.msgpack.decode(payload, type=dict[str, Any])
+            lowered = msgspec.msgpack.encode(zones.cast_with(downcaster, fields))
+            why = find_alteration(state, self.codec.decode(STATE_RECORD, version, lowered), "state")
+        except Exception as error:
+            raise DeclarationError(f"{what}, because its @downcasts function failed: {error!r}") from error
+        if why is not None:
+            raise DeclarationError(
+                f"{what}, which @downcasts requires: {why}. Store such a state only after all nodes know version "
+                f"{self.record.event_version} and the downcaster is removed"
+            )
+        return version, lowered
+
+    # --------------------------------------------------------------------------------------------------------- reading
+
+    def _check_unchanged(self, state: Any, before: bytes, where: str) -> None:
+        """Raise ``DeclarationError`` if a method that may only read has changed the state."""
+        try:
+            if self.state_encoding.encode(state) == before:
+                return
+            original = self.state_encoding.decode(before)
+            if find_difference(_without_defaults(state), _without_defaults(original)) is None:
+                return
+        except _UNENCODABLE:
+            pass
+        raise DeclarationError(
+            f"{where} changed {self.state.__qualname__}, and only a command may do that. Mark it with @command, or "
+            "work on a copy"
+        )
+
+    def shown(self, entity: Any, view: Published[Any, Any]) -> Shown | None:
+        """Run a ``@published`` method. If it changes the state, undo that and raise ``DeclarationError``."""
+        before = self.state_encoding.encode(entity.state)
+        try:
+            shown = view.shown(entity.actor)
+            self._check_unchanged(entity.state, before, f"{self.cls.__qualname__}.{view.name}")
+        finally:
+            entity.state = self.state_encoding.decode(before)
+        return shown
+
+    def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:
+        """Give ``state`` the content of the page's last record, which replaces all earlier ones."""
+        if not page.sequences:
+            return 0
+        name, version = page.kinds[-1]
+        decoded = self.codec.decode(name, version, page.payloads[-1], stream=stream, sequence=page.sequences[-1])
+        if name == DELETED.type:
+            decoded = self.state()
+        plain.overwrite(state, decoded)
+        return 1
+
+    def newer_fields(self, state: State, record: NewEvent) -> NewerFields | None:
+        """Return what the stored record of ``state`` holds beyond this release's class, if anything."""
+        if record.type != STATE_RECORD:
+            return None
+        version = self.record.event_version
+        rewritten = self.state_encoding.encode(state)
+        declared = self._stored_names
+        if self.record.event_downcaster is not None:
+            try:
+                version, rewritten = self._lowered(state, rewritten)
+            except DeclarationError:
+                # A release without the downcaster has written this state.
+                return None
+        if record.version != version:
+            # The upcasters have decided which fields remain.
+            return None
+        return find_newer_fields(bytes(record.payload), rewritten, declared)
+
+
+def _without_defaults(state: Any) -> Any:
+    """Remove the entries that a ``defaultdict`` gets when a missing key is read. Such a read is no change."""
+    for group in reversed(plain.Walk(state, sys.maxsize).groups):
+        if group.cls is not defaultdict:
+            continue
+        for mapping in group.objects:
+            default = mapping.default_factory()
+            for key in [key for key, value in mapping.items() if value == default]:
+                del mapping[key]
+    return state

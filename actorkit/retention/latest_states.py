@@ -1,0 +1,172 @@
+"""Removes the earlier states of ``StateActor`` entities, soon after each change and without any setting.
+
+Every state is a stream start, so the journal lists each as pending until the records before it are gone. A record with
+a live idempotency key stays, and so do the entity's later ones, because a stream has no holes. Those can be a whole key
+window's worth. So a sweep lists two ranges: the starts that are new since the last sweep, and those beyond the window.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from actorkit.cluster.cluster import Cluster
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Append, Store
+from actorkit.journal.removal import PendingOrigin, Removal
+from actorkit.persistence.key_filter import keys_window_us
+from actorkit.persistence.resent_calls import STATES_KEPT_S
+from actorkit.persistence.stream_starts import DELETED
+from actorkit.retention.sweeper import Job, Sweeper
+from actorkit.retention.trimming import Trimmer
+from actorkit.sharding.shard import Shard
+
+_INTERVAL_S: Final = 1.0
+_IDLE_INTERVAL_MAX_S: Final = 3600.0
+_JUMP_US: Final = 500_000
+_FIRST_RECORDS: Final = 8
+"""The records that are read of an entity before their size is known."""
+_ROUND_RECORDS: Final = 4_000
+"""The most records that one transaction removes. It must keep up with the commits of a busy node."""
+_ROUND_BYTES: Final = 8 << 20
+_TRIMMED_MAX: Final = 100_000
+_BEGINNING: Final = PendingOrigin(-1, "", 0)
+
+
+class StateSweeper(Sweeper):
+    """Removes the replaced states of one entity type in one partition. It does not poll while nothing changes."""
+
+    _postponed_s = 60.0
+    _postpones_needed = False
+    _interval_s = _first_s = _INTERVAL_S
+
+    def __init__(self, job: Job) -> None:
+        super().__init__(job)
+        self._erase = job.erase
+        self._prefix = f"{self.type}/"
+        self._listed = _BEGINNING
+        """The last start that a sweep has handled. Earlier ones that are still pending wait for their keys."""
+        self._shards: set[int] = set()
+        self._has_news = asyncio.Event()
+        self._has_news.set()
+        self._busy_until_s = 0.0
+        self._cluster = job.services.provided(Cluster)
+        self._saw_others_s = -inf
+        self._offset_us = self._clock_offset_us()
+        """The wall clock minus the loop's clock, without a recent jump forwards."""
+        self._jumped_s = inf
+        self._cluster.on_heartbeat.append(self._observe)
+        job.region.subscribe(served=self._served, committed=self._committed)
+
+    def _served(self, shard: Shard) -> None:
+        # A removal under the shard's earlier epoch has failed, so its starts are listed again.
+        self._shards.discard(shard.number)
+        self._has_news.set()
+
+    def _committed(self, append: Append, _: object) -> None:
+        if append.stream.startswith(self._prefix):
+            self._has_news.set()
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(_INTERVAL_S)
+        loop = self._services.loop
+        if not self._has_news.is_set() and not self.has_failed and loop.time() > self._busy_until_s:
+            # Only keys can expire now.
+            idle_s = min(max(self._services.settings.keys_window_s / 10, _INTERVAL_S), _IDLE_INTERVAL_MAX_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(idle_s):
+                    await self._has_news.wait()
+        if self._has_news.is_set():
+            self._has_news.clear()
+            self._busy_until_s = loop.time() + self._shared_keep_s() + 2 * _INTERVAL_S
+
+    # ------------------------------------------------------------------------------------------ how long a state stays
+
+    def _clock_offset_us(self) -> int:
+        return self._services.clock.wall_us() - int(self._services.loop.time() * 1e6)
+
+    def _observe(self) -> None:
+        """Note other members and jumps of the clock. Either makes a record look older than it is."""
+        now_s = self._services.loop.time()
+        if len(self._cluster.members) > 1:
+            self._saw_others_s = now_s
+        offset_us = self._clock_offset_us()
+        if offset_us < self._offset_us + _JUMP_US or now_s > self._jumped_s + STATES_KEPT_S:
+            self._offset_us = offset_us
+            self._jumped_s = inf
+        else:
+            self._jumped_s = min(self._jumped_s, now_s)
+
+    def _shared_keep_s(self) -> float:
+        # One allowance is for the clock of the record's writer. The other lets a late resend prove that it is new.
+        return STATES_KEPT_S + 2 * self._services.settings.clocks_differ_max_s
+
+    def _until_us(self) -> int:
+        """Return the time up to which no resent command can look for a record. See ``resent_calls.py``."""
+        self._observe()
+        now_s = self._services.loop.time()
+        keep_s = self._shared_keep_s()
+        if now_s > self._saw_others_s + keep_s:
+            keep_s = STATES_KEPT_S
+        return max(int((now_s - keep_s) * 1e6) + self._offset_us, 0)
+
+    # -------------------------------------------------------------------------------------------------------- sweeping
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        until_us = self._until_us()
+        shards = {shard.number for shard in self._region.served_shards if shard.direct}
+        if not shards <= self._shards or until_us < self._listed.time_us:
+            self._listed = _BEGINNING
+        self._shards = shards
+        trimmed: set[str] = set()
+        await self._trim_all(trimmer, sorted(self.faulty), until_us, trimmed)
+        expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
+        after = _BEGINNING
+        while expired_us > 0 and (starts := await self._list(partial(self._read, expired_us), after)):
+            await self._trim_all(trimmer, [start.stream for start in starts], until_us, trimmed)
+            after = starts[-1]
+        while starts := await self._list(partial(self._read, until_us), self._listed):
+            await self._trim_all(trimmer, [start.stream for start in starts], until_us, trimmed)
+            self._listed = starts[-1]
+
+    async def _read(self, until_us: int, store: Store, **page: Any) -> list[PendingOrigin]:
+        removing = parts_of(store).removals
+        assert removing is not None
+        return await removing.read_origins(self.type, until_us=until_us, **page)
+
+    async def _trim_all(self, trimmer: Trimmer, listed: list[str], until_us: int, trimmed: set[str]) -> None:
+        streams = dict.fromkeys(stream for stream in listed if stream not in trimmed)
+        if len(trimmed) < _TRIMMED_MAX:
+            trimmed.update(streams)
+        for batch in self._batches(streams):
+            await self._trim(trimmer, batch, until_us)
+
+    async def _trim(self, trimmer: Trimmer, streams: list[str], until_us: int) -> None:
+        """Remove all states of these entities that were replaced up to ``until_us``, in rounds."""
+        sizes: dict[str, int] = {}
+
+        async def plan(share: int, stream: str) -> Removal | None:
+            limit = _FIRST_RECORDS
+            if stream in sizes:
+                limit = max(min(_ROUND_RECORDS, _ROUND_BYTES // sizes[stream]) // share, _FIRST_RECORDS)
+            records = await self._services.store.read_stream(stream, after=0, limit=limit + 1)
+            if not records:
+                return None
+            sizes[stream] = max(len(record.payload) + len(record.outcome or b"") for record in records)
+            shard = self._region.shard_of(stream)
+            removal = await trimmer.next_states(
+                shard.number, shard.epoch, records, until_us, has_more=len(records) > limit
+            )
+            if removal is not None:
+                for record in reversed(records):
+                    if record.type == DELETED.type and record.sequence <= removal.until + 1:
+                        # The copies go first. Once the records are gone, no sweep returns to this deletion.
+                        await self._erase(stream, record.sequence)
+                        break
+            return removal
+
+        while streams:
+            streams = await self._remove_once(streams, partial(plan, len(streams)))
