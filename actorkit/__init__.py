@@ -25,6 +25,7 @@ from actorkit.call_context import context, current_context
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
 from actorkit.errors import (
+    ActorFailed,
     ActorkitError,
     CallError,
     HandlerFailed,
@@ -120,6 +121,7 @@ _sys.meta_path.append(_OldModuleFinder())
 
 __all__ = [
     "Actor",
+    "ActorFailed",
     "ActorRef",
     "ActorSystem",
     "ActorkitError",

@@ -171,6 +171,10 @@ class Call(CoroutineLike[R]):
         """The caller's context variables, if the call was queued at its entity. Its handler runs with them."""
         self.waited_for: Callable[[Call[Any]], str] | None = None
         """Returns the sentence that names the call's partitions in a time-out. ``None`` on one database."""
+        self.is_awaited = False
+        """True if the call was begun by ``await``, and not by ``Method.begin``."""
+        self.callers: tuple[tuple[str, bool], ...] = ()
+        """The sharded actors whose handlers have led to this call, outermost first. See ``sharded/cycles.py``."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
@@ -187,6 +191,7 @@ class Call(CoroutineLike[R]):
     def __await__(self) -> Generator[Any, Any, R]:
         if self.trace is NO_TRACE and ambient.get() is not NO_TRACE:
             self.trace = capture.trace()
+        self.is_awaited = True
         block = current_block.get()
         if block is None:
             future = self.target.begin(self)

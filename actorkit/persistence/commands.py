@@ -137,9 +137,7 @@ class HandlerDeclaration(Generic[A, P, R]):
             )
         if not inspect.isfunction(function):
             raise DeclarationError(f"@{kind.name} cannot decorate {function!r}. Apply it once, to a plain method.")
-        if inspect.iscoroutinefunction(function):
-            function = as_plain_handler(kind.name, function)
-        elif inspect.isasyncgenfunction(function):
+        if inspect.isasyncgenfunction(function):
             raise DeclarationError(
                 f"The {kind.name} {function.__qualname__} is async, but an entity cannot await. Make it a plain def. "
                 "To call another entity, use self.send(self.get(Wallet, 'ann').deposit(5)). If you need the reply, use "
@@ -157,6 +155,8 @@ class HandlerDeclaration(Generic[A, P, R]):
                 f"{owner.__name__}.{name} is an alias of a {self.kind.name} with another name. Define it as a method "
                 "of its own."
             )
+        if inspect.iscoroutinefunction(self.function) and not getattr(owner, "__may_await__", False):
+            self.function = as_plain_handler(self.kind.name, self.function)
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> HandlerDeclaration[A, P, R]: ...

@@ -262,6 +262,8 @@ def entity_type_of(cls: type[Any]) -> EntityType:
     declared: EntityType | None = getattr(cls, "entity_type", None)
     if not isinstance(declared, EntityType) or declared.cls is not cls:
         name = getattr(cls, "__qualname__", repr(cls))
+        if hasattr(cls, "__not_an_entity__"):
+            raise DeclarationError(f"{name} {cls.__not_an_entity__}")
         raise DeclarationError(
             f"{name} is not a concrete entity class. Declare its state and then its events, as in class "
             f"{name}(PersistentActor[State, Event1 | Event2]), or only its state, as in StateActor[State]."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from actorkit.errors import (
+    ActorFailed,
     CallError,
     HandlerFailed,
     OutcomeUnknown,
@@ -63,6 +64,7 @@ _KINDS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
     "recovery-failed": RecoveryFailed,
     "outcome-unknown": OutcomeUnknown,
     "unreadable-reply": UnreadableReply,
+    "actor-failed": ActorFailed,
 }
 _NAMES = {cls: kind for kind, cls in _KINDS.items()}
 

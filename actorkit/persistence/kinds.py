@@ -38,6 +38,8 @@ class Kind:
     """True if the call carries a transaction to an entity. It may hold the entity, and later calls may overtake it."""
     is_forwarded: bool = False
     """True if the call is made on behalf of an earlier call, so that its fence is not the sending node's own."""
+    is_sharded: bool = False
+    """True if the call goes to a ``ShardedActor``. Nothing could deduplicate it, so it is not sent again in doubt."""
 
 
 COMMAND: Final = Kind(name="command", writes=True, takes_key=True, is_sendable=True, has_method=True)

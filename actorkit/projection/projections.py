@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
@@ -18,6 +18,7 @@ from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection.engine import engine_of
@@ -53,7 +54,7 @@ class Projections:
 
     def __init__(
         self,
-        events: ProjectionHost | str,
+        events: ProjectionHost | Store | str,
         url: str,
         projections: Sequence[type[Table] | Projection | AtLeastOnce],
         *,
@@ -63,7 +64,7 @@ class Projections:
         """Prepares the projections. They start when the `async with` block is entered.
 
         Args:
-            events: The `ActorSystem`, or a journal URL.
+            events: The `ActorSystem`, or a journal: its URL, or a store that is not open yet.
             url: The database for the tables, as a `sqlite://` or `postgresql://` URL.
             projections: `Table` classes, and instances of `Projection` or `AtLeastOnce`.
             settings: Batch sizes, intervals and limits.
@@ -75,16 +76,24 @@ class Projections:
         """
         self.engine = engine_of(url, password=password)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
-        self._journal = journal_from_url(events) if isinstance(events, str) else events.store
-        self._store = self._journal if isinstance(events, str) else None
+        if isinstance(events, str):
+            events = journal_from_url(events)
+        node: ProjectionHost | None = None
+        self._store: Store | None = None
         """Open for this alone."""
+        if hasattr(events, "read_stream"):
+            self._journal = cast("Store", events)
+            self._store = self._journal
+        else:
+            node = cast("ProjectionHost", events)
+            self._journal = node.store
         outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.
         write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
         self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
         self._projectors = {
             each.name: (OrderedProjector if each.ordered else Projector)(
-                self._source_of(events, each), self._progress[each.name], each, settings
+                self._source_of(node, each), self._progress[each.name], each, settings
             )
             for each in outputs
         }
@@ -97,12 +106,12 @@ class Projections:
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
         """The databases that the node's console shows."""
 
-    def _source_of(self, events: ProjectionHost | str, output: Output) -> EventSource:
+    def _source_of(self, node: ProjectionHost | None, output: Output) -> EventSource:
         # A read-only system serves no shards.
-        if isinstance(events, str) or parts_of(self._journal).read_only:
+        if node is None or parts_of(self._journal).read_only:
             return EventSource(self._journal)
         # Two nodes would deliver an event twice and out of order, so a sink gets each shard from its owner alone.
-        return NodeShards(events, output.name, output.version, covers=output.telling is None)
+        return NodeShards(node, output.name, output.version, covers=output.telling is None)
 
     async def __aenter__(self) -> Self:
         """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away, and

@@ -209,6 +209,8 @@ def _describe(argument: object) -> str:
 def _why_unsuitable(call: Call[Any], first: object) -> str:
     if call.handler.kind.is_transaction:
         return "is a transaction itself. Pass all calls to one atomically(...)."
+    if call.handler.kind.is_sharded:
+        return "goes to a ShardedActor, whose effects cannot be undone. Await it before or after the transaction."
     if not call.handler.in_transactions:
         return (
             "belongs to a workflow run, a limit or a schedule, which cannot take part. Let one of the commands pass it "
