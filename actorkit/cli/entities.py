@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Store, StoredForms
 from actorkit.journal.reading.events import event_at
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
-from actorkit.persistence.known_schemas import modules_of
+from actorkit.persistence.known_schemas import modules_of, state_actor_names
 from actorkit.queries.changes import Change, changes
 from actorkit.queries.entities import entity_ids, known_promise, version_at
 from actorkit.queries.values import decoded
@@ -88,7 +88,7 @@ def history(
     looks like 2026-01-31T12:00, and is in UTC unless it has an offset.
 
     To show states, the command imports the entity's class from the current directory, or from a module that you name
-    with --app. Workflow runs are shown without states.
+    with --app. Workflow runs are shown without states. A StateActor has only its latest state.
     """
     import_modules(modules)
     if only_changes is None:
@@ -108,18 +108,26 @@ def history(
                 f"The journal has no events of {entity}. Give the entity as TYPE/ID; `actorkit journal stats` lists "
                 "the types. Retention may also have removed the events."
             )
-        if first[0].sequence > 1:
-            click.echo(f"Retention has removed the events before version {first[0].sequence}.", err=True)
         type, forms = PersistenceId.parse(entity).type, await store.read_forms()
+        keeps_state = type in state_actor_names(forms)
+        if first[0].sequence > 1 and not keeps_state:
+            click.echo(f"Retention has removed the events before version {first[0].sequence}.", err=True)
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
         after = 0 if at is None else await _version_at(store, entity, at) - 1
+        if keeps_state:
+            latest = await version_at(store, entity)
+            note = f"{entity} is a StateActor, which keeps only its latest state. That is version {latest}."
+            if at is not None and after + 1 < latest:
+                raise click.ClickException(printable(f"{note} Run the command without --at."))
+            click.echo(printable(note), err=True)
+            after = max(after, latest - 1)
         if at is not None and await event_at(store, entity, after + 1) is None:
             raise click.ClickException(
                 f"{entity} has no event at {at}. Run the command without --at to see its versions and times."
             )
         state = None
-        if only_changes and entity_type is not None:
+        if only_changes and entity_type is not None and not keeps_state:
             past, _ = await read_past(store, entity_type, entity, page_events=_EVENTS_AT_ONCE, version=after)
             state = plain(past.state)
         transactions = TransactionReader(store, entity)

@@ -45,7 +45,7 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.tools.survey import FAULTS_MAX, retried
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import read_token, rotate_token
-from actorkit.persistence.known_schemas import MODULE
+from actorkit.persistence.known_schemas import MODULE, state_actor_names
 from actorkit.persistence.pending import damaged_calls
 from actorkit.serialization.schemas import format_schema
 from actorkit.transactions.verifying import Verified, verify_journal
@@ -178,7 +178,7 @@ def verify(url: str) -> None:
     Reads the whole journal, and exits with status 1 if events are missing, duplicated, out of order or unreadable, if
     a record or a message does not match its checksum, or if a transaction is half stored. Nodes may keep running.
     """
-    found, pending = _verified(url)
+    (found, pending), state_actors = _verified(url)
     if found.faults:
         count = f"{FAULTS_MAX} or more" if len(found.faults) >= FAULTS_MAX else len(found.faults)
         faults = map(printable, found.faults)
@@ -186,6 +186,9 @@ def verify(url: str) -> None:
             "\n".join([f"The journal is corrupt. Restore it from a backup. Faults found: {count}", *faults])
         )
     click.echo(f"Checked {found.records:,} records. All are present, in order and readable.")
+    if state_actors:
+        names = printable(", ".join(state_actors))
+        click.echo(f"These types keep only their latest states, so there was no history to check: {names}.")
     if pending:
         click.echo(
             f"Pending parts of committed transactions: {pending:,}. They are no damage. The node that owns or takes "
@@ -193,20 +196,23 @@ def verify(url: str) -> None:
         )
 
 
-def _verified(url: str) -> Verified:
+def _verified(url: str) -> tuple[Verified, list[str]]:
+    """Return the findings, and the names of the journal's ``StateActor`` types."""
     results: list[Verified] = []
+    state_actors: list[str] = []
     with progress_shown() as progress:
 
         async def work(store: Store) -> None:
             results.append(await verify_journal(store, progress))
             results[0].survey.faults += await retried(lambda: damaged_calls(store, FAULTS_MAX))
+            state_actors.extend(state_actor_names(await retried(store.read_forms)))
             if (local := parts_of(store).local_file) is not None:
                 # Entities are read through other indexes than the logs.
                 damage = await asyncio.to_thread(damage_in, local.file)
                 results[0].survey.faults += [f"the database file: {each}" for each in damage]
 
         with_journal(url, work)
-    return results[0]
+    return results[0], state_actors
 
 
 @journal.command(cls=JournalCommand)

@@ -192,9 +192,14 @@ class Comparison:
         report, done, unreadable, first_error = self._report, 0, 0, ""
         old, new = self._before.code.entities[type], self._after.code.entities[type]
         fields = [name for name in old if name in new and f"{type}.{name}" not in self._ignored]
+        keeps_state = type in self._before.code.state_actors
+        replaced = 0
         async for batch in self._batches(type):
             folded = await self._fold(type, fields, {stream: [version] for stream, version in batch.items()})
             for (stream, version), (one,), (other,) in zip(batch.items(), *folded, strict=True):
+                if one.is_replaced or other.is_replaced:
+                    replaced += 1
+                    continue
                 if _differ(one, other, self._common[type]):
                     report.entities_differing += 1
                     if len(report.entities) < self._limit:
@@ -203,9 +208,14 @@ class Comparison:
                     unreadable, first_error = unreadable + 1, first_error or f"{stream}: {other.error}"
                     continue
                 report.entities_compared += 1
-                report.events_compared += version
+                if not keeps_state:
+                    report.events_compared += version
             done += len(batch)
             self._progress(type, done, max(done, total))
+        if keeps_state:
+            report.notes.append(f"{type} is a StateActor and keeps no past, so only the latest states were compared.")
+        if replaced:
+            report.notes.append(f"Not compared, since they changed meanwhile: {replaced:,} of the {type} entities.")
         one_sided = sorted({*old} ^ {*new} | self._common[type].removed)
         if one_sided:
             report.notes.append(
@@ -224,7 +234,9 @@ class Comparison:
             after, batch, events = rows[-1].stream, dict[str, int](), 0
             for row in rows:
                 if row.stream not in self._ignored:
-                    batch[row.stream], events = row.sequence, events + row.sequence
+                    batch[row.stream] = row.sequence
+                    if type not in self._before.code.state_actors:
+                        events += row.sequence
                 if events >= _BATCH_EVENTS or row is rows[-1]:
                     yield batch
                     batch, events = {}, 0
@@ -246,6 +258,8 @@ class Comparison:
     ) -> EntityDifference:
         """Narrows down where the states part. Comparing large states after each event would take quadratic time."""
         same = await newest_origin(self._store, stream, version, None) - 1
+        if type in self._before.code.state_actors:
+            same = version - 1
         probes = min(max(_PROBES_BYTES // max(len(one.state), len(other.state), 1), _PROBES_MIN), _PROBES_MAX)
         while version - same > 1:
             versions = list(range(version - 1, same, -((version - same) // probes + 1)))[::-1]

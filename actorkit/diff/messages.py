@@ -42,6 +42,7 @@ class Loaded(msgspec.Struct, frozen=True):
     entities: dict[str, list[str]] = {}
     """The fields of each entity type's state."""
     states: dict[str, Schema] = {}
+    state_actors: list[str] = []
     interface: Interface = msgspec.field(default_factory=Interface)
     views: dict[str, DeclaredView] = {}
     """By ``type.method``."""
@@ -73,6 +74,8 @@ class Folded(msgspec.Struct, frozen=True, array_like=True):
     error: str = ""
     version: int = 0
     """The version that cannot be applied."""
+    is_replaced: bool = False
+    """True if this state of a ``StateActor`` has been replaced and removed since it was listed."""
 
 
 class Replay(msgspec.Struct, frozen=True, tag_field="request"):

@@ -207,6 +207,8 @@ class _Worker:
                         page = await self._store.read_events(stream, after=at, limit=_PAGE_EVENTS)
                     part = slice(bisect_right(page.sequences, at), bisect_right(page.sequences, version))
                     events = EventPage(page.sequences[part], page.kinds[part], page.payloads[part], 0, False)
+                    if not events.sequences and entity_type.keeps_state:
+                        return [Folded(is_replaced=True)] * len(versions)
                     if not events.sequences:
                         raise ConfigurationError(f"{stream} has lost version {version} meanwhile. Run the diff again.")
                     entity_type.fold_page(state, stream, events, at)
@@ -244,6 +246,8 @@ class _Worker:
 def _describe(entity_type: EntityType, found: Loaded) -> None:
     fields = msgspec.structs.fields(entity_type.state)
     found.entities[entity_type.name] = [each.name for each in fields]
+    if entity_type.keeps_state:
+        found.state_actors.append(entity_type.name)
     found.states[entity_type.name] = schema_of(msgspec.defstruct("State", [(each.name, each.type) for each in fields]))
     for name, view in entity_type.published.items():
         found.views[f"{entity_type.name}.{name}"] = DeclaredView(view.version, view.identity, value_schema(view.type))

@@ -14,7 +14,7 @@ from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
 
-from actorkit.errors import DeclarationError, JournalCorrupt, UndecodableEvent
+from actorkit.errors import ConfigurationError, DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
@@ -126,6 +126,14 @@ class EntityType:
     def around(self, invoke: Callable[..., Any], *, writes: bool) -> Callable[..., Any]:
         """Return the function that runs a handler, given one that calls the user's method."""
         return invoke
+
+    def require_past(self, purpose: str) -> None:
+        """Raise ``ConfigurationError`` for a ``StateActor``. ``purpose`` is a phrase such as "follow its events"."""
+        if self.keeps_state:
+            raise ConfigurationError(
+                f"{self.cls.__qualname__} is a StateActor, which keeps only its latest state, so you cannot {purpose}. "
+                "Read that state with a query, a view or a Table. An entity that needs its past is a PersistentActor."
+            )
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:

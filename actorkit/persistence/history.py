@@ -10,6 +10,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from datetime import datetime
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, Generic, TypeVar, cast
 
@@ -64,9 +65,15 @@ async def read_past(
     replaces ``store`` for reads that may need the archive. Raises ``VersionNotReached`` for a future version, and
     ``EventError`` or ``JournalError`` if recovery fails.
     """
-    recovery = await recover(
-        store, entity_type, stream, page_events=page_events, max_sequence=version, max_time_us=time_us, events=events
-    )
+    read = partial(recover, store, entity_type, stream, page_events=page_events, events=events)
+    if entity_type.keeps_state:
+        # An earlier state may still be there for some seconds, but no program should come to rely on that.
+        recovery = await read()
+        is_earlier = version is not None and version < recovery.sequence
+        if is_earlier or (time_us is not None and recovery.sequence and time_us < recovery.time_us):
+            entity_type.require_past(f"read {stream} as it was before version {recovery.sequence}")
+    else:
+        recovery = await read(max_sequence=version, max_time_us=time_us)
     if version is not None and recovery.sequence < version:
         raise VersionNotReached(stream, version, recovery.sequence)
     actor = actor_with(entity_type, PersistenceId.parse(stream), recovery)
@@ -120,10 +127,16 @@ async def read_history(
     ``shown`` must return a copy of each state, because the next event changes the state in place. The default is
     ``plain``, which converts it to JSON types.
 
+    Of a ``StateActor``, only the latest record is yielded.
+
     Raises ``EventError`` for an event that the class cannot apply, and ``JournalError`` if a read fails.
     """
     state = None
-    if entity_type is not None:
+    if entity_type is not None and entity_type.keeps_state:
+        after = max(after, await newest_origin(store, stream, None, None) - 1)
+        state = entity_type.new_state()
+        limit = 1
+    elif entity_type is not None:
         start = await _start_after_removal(store, stream)
         if start > after:
             after = start - 1

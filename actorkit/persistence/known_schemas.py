@@ -30,6 +30,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.pending import check_pending, commands_digest
 from actorkit.persistence.state_code import may_emit_zones
+from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.serialization.schemas import defaulted_fields, encode_schema, incompatibilities, schema_of
 from actorkit.serialization.zones import MARK_BYTES
 
@@ -76,6 +77,18 @@ _MISREAD = (
 _LACKING = (
     "If the field was renamed, keep the stored name: field(name=...). If it is new, declare its value for earlier "
     f"events: added(default=...). Otherwise, and for the fields of a dataclass, raise the version. {_UNREADABLE}"
+)
+_OTHER_KIND = (
+    "One stored name cannot serve both a PersistentActor and a StateActor. Keep the old class, give the new one "
+    "another name, and copy each entity's state with a command."
+)
+_UNREADABLE_STATE = (
+    "Declare class {event}(StateActor[...], version={new}), and convert the stored states with @upcasts({event}, "
+    "version={old})."
+)
+_LACKING_IN_STATE = (
+    "If the field was renamed, keep the stored name: field(name=...). If it is new, declare its value for earlier "
+    f"states: added(default=...). Otherwise, and for the fields of a dataclass, raise the version. {_UNREADABLE_STATE}"
 )
 
 
@@ -278,6 +291,11 @@ def modules_of(type: str, stored: StoredForms) -> list[str]:
     return [schema.form for schema in sorted(found, key=lambda schema: -schema.release)]
 
 
+def state_actor_names(stored: StoredForms) -> list[str]:
+    """Return the names of the entity types whose stored records are the states of a ``StateActor``."""
+    return sorted({schema.type for schema in stored.forms if schema.event == STATE_RECORD})
+
+
 def _compared(
     stored: Iterable[EventForm], declared: Mapping[str, EntityType | None], release: float
 ) -> tuple[list[Problem], list[str]]:
@@ -323,6 +341,14 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     if entity_type is None:
         return
     what = f"{type}, event {name!r}"
+    if entity_type.keeps_state != (name == STATE_RECORD):
+        if entity_type.keeps_state:
+            yield f"{type}: the journal has events, and the class is a StateActor", _OTHER_KIND, True
+        else:
+            yield f"{type}: the journal has a StateActor's states, and the class has events", _OTHER_KIND, True
+        return
+    if entity_type.keeps_state:
+        what = f"{type}, state"
     event = entity_type.codec.by_name.get(name)
     if event is None:
         yield f"{what}: no event class has this name", _NO_EVENT_CLASS.format(type=type, name=name), False
@@ -339,5 +365,8 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     elif schema != entity_type.encoded_schemas[name]:
         for field, why, lacking, misread in incompatibilities(entity_type.schemas[name], schema):
             advice = _LACKING if lacking else _UNREADABLE
+            if entity_type.keeps_state:
+                advice = _LACKING_IN_STATE if lacking else _UNREADABLE_STATE
+                why = why.replace("events", "states").replace("forbids unknown fields", "lacks it")
             advice = advice.format(event=event.__name__, old=version, new=version + 1)
             yield f"{what}, field {field!r}: {why}", advice, misread

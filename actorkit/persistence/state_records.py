@@ -155,7 +155,8 @@ class StateType(EntityType):
         deletes = bool(events) and DELETED in events
         events.append(NewEvent(STATE_RECORD, version, payload))
         entity.sequence += 1
-        decision.attach(StartsStream(entity.sequence, deletes, feature="retention", fails_without_feature=True))
+        # This mark is enough for readers to expect gaps. The mark "retention" would cost each new run a read.
+        decision.attach(StartsStream(entity.sequence, deletes, feature="deletion", fails_without_feature=True))
         return True
 
     def _too_large(self, size_bytes: int) -> ValueTooLarge:

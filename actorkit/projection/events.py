@@ -16,11 +16,13 @@ from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.state import State
+from actorkit.persistence.state_records import StateType
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.sharding.region import declared_types
 from actorkit.transactions.records import is_transaction_id
 
-E = TypeVar("E", bound=Event)
+E = TypeVar("E", bound=Event | State)
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -116,8 +118,11 @@ def on(
     The method takes the event and, optionally, a `Cause` after it. In a `Table` with a `child_key`, it needs either
     `child` or `all_children`.
 
+    A `Table` follows a `StateActor` with a method for its state class. That method gets the latest state and a new
+    row. It may skip states that were replaced meanwhile.
+
     Args:
-        *events: The event classes to handle.
+        *events: The event classes to handle, or the state class of a `StateActor`.
         when: Handle only the events for which this function returns true.
         child: Returns the key of the child row that the event is about. A missing row begins with its defaults.
         each: Returns the items of an event that carries several children. `child` then gets an item instead of the
@@ -146,7 +151,7 @@ def on(
 
 
 def handlers_of(
-    cls: type[Any], *, waits: bool, gets_database: bool, has_children: bool = False
+    cls: type[Any], *, waits: bool, gets_database: bool, has_children: bool = False, follows_states: bool = False
 ) -> dict[type[Event], EventHandler]:
     """The marked methods of a class by event: plain ones, or such that wait, and may get a connection at the end."""
     found: dict[type[Event], EventHandler] = {}
@@ -158,6 +163,11 @@ def handlers_of(
                     f"{cls.__qualname__} has two methods for {event.__qualname__}, one of which is {name}. Keep one."
                 )
             children: Children = member.on_children
+            if issubclass(event, State) and not follows_states:
+                raise DeclarationError(
+                    f"{cls.__qualname__}.{name} is marked for the state {event.__qualname__}, but only a Table can "
+                    "follow a StateActor, because it may skip states. Use a Table, or send a message from the command."
+                )
             if has_children == (children == Children()):
                 raise DeclarationError(
                     f"The @on of {cls.__qualname__}.{name} needs child= or all_children=True if its class is a Table "
@@ -201,6 +211,25 @@ def _check_annotations(name: str, member: Any, event: type[Event], cause_at: int
         )
 
 
+class Handled(NamedTuple):
+    """One kind of record that a projection reads."""
+
+    name: str
+    """``type/event``"""
+    decoded: type[Any]
+    """The class that the handler gets: an event or a state."""
+    stored: type[Event]
+    """The class with the record's version and upcasters."""
+    handler: EventHandler
+
+
+def _handleable(entity_type: EntityType) -> frozenset[type[Any]]:
+    """Returns the classes by which ``on`` can name this type's records, apart from ``Deleted``."""
+    if entity_type.keeps_state:
+        return frozenset({entity_type.state})
+    return entity_type.events
+
+
 class Sources:
     """The events that there are methods for, and the entities that have them."""
 
@@ -210,8 +239,9 @@ class Sources:
         """``of`` names the entities; else it is all that this program declares. Raises ``DeclarationError`` for an
         event that none of them has."""
         self.declared = declared
-        self.handled: list[tuple[str, type[Event], EventHandler]] = []
-        """Each ``type/event`` with its class and its handler."""
+        self.handled: list[Handled] = []
+        self.follows_state = any(issubclass(event, State) for event in handlers)
+        """True for a table whose rows are a function of a ``StateActor``'s latest state."""
         self.types: dict[str, EntityType] = {}
         self._handlers: dict[tuple[str, str], EventHandler] = {}
         self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], EventHandler]] = {}
@@ -220,10 +250,10 @@ class Sources:
         """The prefixes of the streams that have an event, by its name."""
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
         for event, handler in handlers.items():
-            having = [each for each in chosen if event in each.events]
+            having = [each for each in chosen if event in _handleable(each)]
             if event is Deleted:
                 # Every entity has it, so it is taken from the entities that the projection is about.
-                having = [each for each in chosen if of or not each.events.isdisjoint(handlers)]
+                having = [each for each in chosen if of or not _handleable(each).isdisjoint(handlers)]
                 if not having and len(handlers) == 1:
                     raise DeclarationError(
                         f"{declared.__qualname__} handles only Deleted, which every entity has. Name the entities "
@@ -237,11 +267,15 @@ class Sources:
                 )
             for each in having:
                 self.types[each.name] = each
-                self.handled.append((f"{each.name}/{event.event_name}", event, handler))
-                self._handlers[each.name, event.event_name] = handler
-                self._prefixes[event.event_name] = (*self._prefixes.get(event.event_name, ()), f"{each.name}/")
-                decode = each.codec.encodings[event].decode
-                self._current[each.name, event.event_name, event.event_version] = decode, handler
+                stored = event
+                if isinstance(each, StateType) and event is not Deleted:
+                    stored = each.record
+                name = stored.event_name
+                self.handled.append(Handled(f"{each.name}/{name}", event, stored, handler))
+                self._handlers[each.name, name] = handler
+                self._prefixes[name] = (*self._prefixes.get(name, ()), f"{each.name}/")
+                decode = each.codec.encodings[stored].decode
+                self._current[each.name, name, stored.event_version] = decode, handler
 
     @property
     def names(self) -> set[str]:

@@ -12,6 +12,7 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from actorkit.persistence.events import Event
+from actorkit.persistence.state import State
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import EventHandler, Sources
 from actorkit.projection.kept import CODE, LISTS_SKIPPED
@@ -28,8 +29,8 @@ class HandlerCode:
         self.needs = sources.names
         """``type/event`` for each handler, and ``type/event.field`` for each field that its code names."""
         self._hashes: dict[str, str] = {}
-        for name, event, handler in sources.handled:
-            walk = _HandlerWalk(sources.declared, event, handler)
+        for name, event, versioned, handler in sources.handled:
+            walk = _HandlerWalk(sources.declared, event, versioned, handler)
             self._hashes[name] = walk.digest()[:4].hex()
             fields = zip(event.__struct_fields__, event.__struct_encode_fields__, strict=True)
             self.needs |= {f"{name}.{stored}" for attribute, stored in fields if walk.reads(attribute)}
@@ -68,11 +69,11 @@ def _count_hashes(stored: Collection[str]) -> Counter[str]:
 class _HandlerWalk(CodeWalk):
     """Hashes one handler with the code that it uses. Other events, and fields that it does not read, do not count."""
 
-    def __init__(self, declared: type[Any], event: type[Event], handler: EventHandler) -> None:
+    def __init__(self, declared: type[Any], event: type[Any], stored: type[Event], handler: EventHandler) -> None:
         # The walk begins at a state, whose module decides which code is the user's. A projection has none.
         super().__init__(type("NoState", (), {"appliers": {}, "__module__": declared.__module__}))
         self._listed_events = getattr(handler.function, "on_events", None)
-        self._visit(declared, event, event.event_upcasters, handler.function)
+        self._visit(declared, event, stored.event_upcasters, handler.function)
 
     def reads(self, attribute: str) -> bool:
         return attribute in self._names
@@ -82,7 +83,7 @@ class _HandlerWalk(CodeWalk):
             super()._describe(obj)
 
     def _class(self, cls: type[Any]) -> None:
-        if issubclass(cls, Event) and self._is_own(cls.__module__):
+        if issubclass(cls, Event | State) and self._is_own(cls.__module__):
             self._visit(*cls.__bases__)
             self._add_namespace(vars(cls))
         else:

@@ -236,7 +236,8 @@ class DeadLetters:
         if self._output.deletes_rows and (deletion := await _deletion_after(store, letter, until)):
             after = deletion - 1
         page = await store.read_stream(letter.stream, after=after, limit=self._settings.events_max)
-        if after < letter.sequence and (not page or page[0].sequence > letter.sequence):
+        is_removed = after < letter.sequence and (not page or page[0].sequence > letter.sequence)
+        if is_removed and not self._output.sources.follows_state:
             why = f"retention has removed event {letter.sequence} while it was a dead letter"
             _log.error("projection.events_removed", projection=self._output.name, entity=letter.stream, why=why)
         records: Sequence[Recorded] = [record for record in page if record.position <= until]

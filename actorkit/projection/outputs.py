@@ -182,6 +182,8 @@ class Rows(Output):
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
         by_id = {stream.partition("/")[2]: some for stream, some in by_stream(records).items()}
+        if self.sources.follows_state:
+            by_id = {id: some[-1:] for id, some in by_id.items()}
         failures: dict[str, FailedEvent] = {}
         for id in [id for id in by_id if not is_text(id)]:
             first = by_id.pop(id)[0]

@@ -301,7 +301,8 @@ class Projector:
         anchor, stamp = before.anchor, stamp_of(page.records[-1].metadata) if page.records else before.stamp
         for record in reversed(page.records):
             if record.sequence and (type := type_of(record)) is not None:
-                anchor = digest_of(record) if type.cls.__keep__ is None else ""
+                may_be_removed = type.cls.__keep__ is not None or type.keeps_state
+                anchor = "" if may_be_removed else digest_of(record)
                 break
         return page._replace(last=page.last._replace(anchor=anchor, stamp=stamp))
 

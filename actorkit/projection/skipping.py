@@ -28,7 +28,8 @@ class Skipping:
     def __init__(self, sources: Sources) -> None:
         self._wants = sources.wants
         self._fields = {
-            (name, event.event_version): frozenset(event.__struct_encode_fields__) for name, event, _ in sources.handled
+            (each.name, each.stored.event_version): frozenset(each.decoded.__struct_encode_fields__)
+            for each in sources.handled
         }
 
     def new_marks(self, records: Collection[Recorded], stored: Collection[str]) -> set[str]:

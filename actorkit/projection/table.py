@@ -15,6 +15,7 @@ from msgspec import field
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
+from actorkit.persistence.state import State
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import Children, EventHandler, handlers_of
 
@@ -68,6 +69,22 @@ def deletes_rows(table: type[Table]) -> bool:
     return table.handlers[Deleted].function is _delete_rows
 
 
+def _check_follows_state(table: type[Table]) -> None:
+    """Refuses whatever would make the rows depend on more than the latest state, as earlier ones may be skipped."""
+    handler, *others = table.handlers.values()
+    if others:
+        why = "it can have only one method marked with @on, for one class"
+    elif table.version_name is not None:
+        why = "it cannot have a row for each version"
+    elif handler.when is not None:
+        why = "it cannot use when=. Call self.delete() for a state that needs no row"
+    elif table.__child_key__ is not None and not handler.children.replace:
+        why = "its method needs replace=True"
+    else:
+        return
+    raise DeclarationError(f"{table.__qualname__} follows a StateActor, which keeps only its latest state, so {why}.")
+
+
 class TableMeta(msgspec.StructMeta):
     """Takes ``name``, ``version``, ``entity`` and ``indexes`` in the class line."""
 
@@ -119,7 +136,11 @@ class TableMeta(msgspec.StructMeta):
         cls.key_name = keys[str][0]
         cls.version_name = keys[int][0] if keys[int] else None
         cls.__child_key__ = keys[object][0] if keys[object] else None
-        cls.handlers = handlers_of(cls, waits=False, gets_database=False, has_children=bool(keys[object]))
+        cls.handlers = handlers_of(
+            cls, waits=False, gets_database=False, has_children=bool(keys[object]), follows_states=True
+        )
+        if any(issubclass(event, State) for event in cls.handlers):
+            _check_follows_state(cls)
         deletion = EventHandler(_delete_rows, wants_cause=False, when=None, children=Children(replace=True))
         cls.handlers.setdefault(Deleted, deletion)
         return cls
@@ -140,7 +161,8 @@ class Table(msgspec.Struct, metaclass=TableMeta):
                 self.held += event.units
 
     Numbers, text, datetimes, `Decimal`, `UUID` and bytes get native columns. Other types are stored as JSON. When an
-    entity deletes itself, its rows are deleted, unless the table has a method marked `@on(Deleted)`.
+    entity deletes itself, its rows are deleted, unless the table has a method marked `@on(Deleted)`. To follow a
+    `StateActor`, mark one method with its state class. Each state then begins a new row.
 
     The class definition takes these keywords:
 

@@ -105,6 +105,7 @@ async def checked_edits(
 ) -> list[Edit]:
     """Returns the edits with their sealed values filled in. Raises ``ConfigurationError`` unless they apply to a
     history that ends at ``version``."""
+    entity_type.require_past("edit its history")
     if len(edits) > EDITS_MAX:
         raise ConfigurationError(f"A what-if has at most {EDITS_MAX} edits. Remove one first.")
     replaced = [edit.version for edit in edits if edit.op != "insert"]

@@ -359,6 +359,10 @@ class ViewWalk(CodeWalk):
         self._visit(method, described(info_of(value_type)))
         self._visit(self._members.get("__init__"), self._members.get("__getattr__"))
         self._walk_view_before_appliers()
+        if entity.entity_type.keeps_state:
+            record = entity.entity_type.record
+            self._feed(record.event_version)
+            self._visit(record.event_upcasters)
 
     def _walk_view_before_appliers(self) -> None:
         """An ``@applies`` method cannot call a command, but often reads a field that has the name of one."""
