@@ -20,9 +20,9 @@ _FORM: Final = "--api must name a plain function such as `def api(system): retur
 
 
 class ApiServer:
-    """Builds the API and binds its address at once, so that a mistake ends the command before the node joins."""
+    """Builds the API and binds its address early, so that a mistake ends the command before the node joins."""
 
-    def __init__(self, make_api: Callable[..., object], system: ActorSystem, address: str) -> None:
+    def __init__(self, make_api: Callable[..., object], system: ActorSystem) -> None:
         try:
             signature_of(make_api).bind(system)
         except TypeError:
@@ -30,13 +30,17 @@ class ApiServer:
         api = make_api(system)
         if not isinstance(api, Api) or api.system is not system:
             raise click.ClickException(f"{_FORM} This one returned no Api of the system that it was given.")
+        self._api = api
+
+    def bind(self, address: str) -> str:
+        """Take the port, and return the address with its number."""
         host, port = host_and_port(address)
         try:
             self._listener = Listener(host, port)
         except OSError as error:
             raise click.ClickException(f"Cannot serve the API at {address}: {error}. Give another --http.") from error
         self.address = f"{bracketed(host)}:{self._listener.port}"
-        self._api = api
+        return self.address
 
     async def start(self) -> None:
         self._runner = web.AppRunner(

@@ -17,9 +17,10 @@ from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
+from actorkit.cli.config import current_config
 from actorkit.cli.modules import import_entity_class
-from actorkit.cli.node import import_modules
-from actorkit.cli.opened import journal_option, with_journal
+from actorkit.cli.opened import journal_option, operator_system, with_journal
+from actorkit.cli.user_code import import_modules
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
@@ -150,7 +151,7 @@ def _engine(url: str) -> Any:
         from actorkit.projection.engine import engine_of
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_package("--database", error.name, extra="tables")) from error
-    return engine_of(url)
+    return engine_of(url, password=current_config().password("database", url))
 
 
 @asynccontextmanager
@@ -158,5 +159,5 @@ async def _client(journal: str, store: Store) -> AsyncGenerator[ActorSystem]:
     """Joins the cluster for one action, so that an idle console is no member."""
     if not any(member.owns for member in await living_members(store)):
         raise ConfigurationError("No node is running, so nothing was changed. Start a node, and try again.")
-    async with ActorSystem(journal, owns=False, operations="") as system:
+    async with operator_system(journal, operations="") as system:
         yield system

@@ -12,7 +12,15 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
+from actorkit.cli.opened import (
+    as_json,
+    journal_option,
+    operator_system,
+    print_table,
+    table_of,
+    with_journal,
+    with_listing,
+)
 from actorkit.cli.options import Duration
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.journal.protocols import Store
@@ -115,7 +123,7 @@ def _change(journal: str, name: str, key: str | None, call: Callable[[ActorSyste
     async def work(store: Store) -> None:
         await _find(store, name, key, 0)
         logs.configure(level="ERROR")
-        async with ActorSystem(journal, owns=False) as system:
+        async with operator_system(journal) as system:
             try:
                 await call(system)
             except (ConfigurationError, ValueError) as error:

@@ -97,5 +97,6 @@ class _Commands(click.Group):
 def main() -> None:
     """Run actorkit nodes, and inspect and operate a cluster.
 
-    Commands find the cluster through its journal. Give the journal's URL with --journal or ACTORKIT_JOURNAL.
+    Commands find the cluster through its journal. Give the journal's URL with --journal, with ACTORKIT_JOURNAL, or
+    in the nodes' TOML file, which --config or ACTORKIT_CONFIG names.
     """

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import math
 import os
-import sys
-import traceback
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from pathlib import Path
-from typing import Any
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
+from typing import Any, Literal
 
 import click
 import structlog
@@ -19,19 +16,27 @@ from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
 from actorkit.cli.api_server import ApiServer
-from actorkit.cli.modules import import_user_module
+from actorkit.cli.config_file import ConfigError
+from actorkit.cli.member_config import MemberCommand, blaming, member_config_option, place_of
+from actorkit.cli.node_projections import import_projections, projections_of
 from actorkit.cli.opened import journal_option
 from actorkit.cli.serving import (
+    CommandSystem,
     Lifetime,
     env_option,
     member_options,
+    modules_argument,
+    password_options,
     pool_options,
+    pop_member_options,
+    pop_password,
     pop_pool_options,
-    pop_tls,
+    report_checked,
     slots_by_pool,
 )
-from actorkit.node import ActorSystem
+from actorkit.cli.user_code import import_modules, module_name, named
 from actorkit.process import run
+from actorkit.remoting.security import host_and_port
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
 from actorkit.workflow.storage.entity import RunEntity
@@ -39,9 +44,10 @@ from actorkit.workflow.storage.entity import RunEntity
 _log = structlog.get_logger("actorkit.node")
 
 
-@click.command()
-@click.argument("modules", nargs=-1, required=True, metavar="MODULE...")
+@click.command(cls=MemberCommand)
+@modules_argument
 @journal_option
+@member_config_option
 @env_option(
     "--schedules", metavar="MODULE:NAME", help="The dict of the declared schedules, such as shop.jobs:SCHEDULES."
 )
@@ -54,6 +60,18 @@ _log = structlog.get_logger("actorkit.node")
         "NAME is the task's name in the cluster, and defaults to the function's."
     ),
 )
+@env_option(
+    "--projections",
+    multiple=True,
+    metavar="MODULE:NAME",
+    help="A Table, another projection, or a list of them, such as shop.tables:Sales. May be repeated.",
+)
+@env_option(
+    "--database",
+    metavar="URL",
+    help="The database for the tables of --projections, such as sqlite:///reports.db.",
+)
+@password_options("database", "--database")
 @env_option("--api", metavar="MODULE:NAME", help="A function that takes the system and returns the Api to serve.")
 @env_option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address at which --api is served.")
 @env_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
@@ -81,8 +99,13 @@ def node(
     modules: tuple[str, ...],
     schedules: str | None,
     task: tuple[str, ...],
+    projections: tuple[str, ...],
+    database: str | None,
     api: str | None,
     http: str,
+    shards: int | None,
+    console: Literal["on", "read-only", "off"],
+    check: bool,
     leave_delay_s: float,
     serve: tuple[str, ...],
     slots: int,
@@ -93,71 +116,60 @@ def node(
     Each MODULE, such as shop.domain, is imported from the current directory or the Python path. On SIGTERM or Ctrl-C
     the node hands off its shards and exits with status 0. A second signal stops it at once. With --serve, the node
     first waits up to --grace-s for the steps in its slots, and a second signal ends that wait.
+
+    In the file of --config, --leave-delay-s is the key leave_delay_s, and the MODULEs are the list `modules`. A setting
+    such as passivate_after_s stands in its table, [sharding], or in ACTORKIT_SHARDING__PASSIVATE_AFTER_S.
     """
     if math.isnan(leave_delay_s):
-        raise click.BadParameter("Give a number of seconds.", param_hint="--leave-delay-s")
+        raise click.BadParameter("Give a number of seconds.", param_hint=place_of("leave_delay_s"))
     if api is None and click.get_current_context().get_parameter_source("http") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--http is the address of an API. Name the API with --api MODULE:NAME.")
     # Before the imports, so that a module may configure structlog in its own way.
     logs.configure(json=not os.isatty(2), level=options["log_level"])
-    pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
-    import_modules(modules)
-    plans = None if schedules is None else _named(schedules, "--schedules", "dict", lambda it: isinstance(it, Mapping))
-    tasks = _tasks(task)
-    make_api = None if api is None else _named(api, "--api", "function", callable)
-    types = _entity_types(modules)
+    with blaming("serve"):
+        pools = slots_by_pool(serve, slots)
+    pool_settings = pop_pool_options(options)
+    with blaming("modules"):
+        import_modules(modules)
+    plans = None
+    if schedules is not None:
+        with blaming("schedules"):
+            plans = named(schedules, place_of("schedules"), "dict", lambda it: isinstance(it, Mapping))
+    with blaming("task"):
+        tasks = _tasks(task)
+    make_api = None
+    if api is not None:
+        with blaming("api"):
+            make_api = named(api, place_of("api"), "function", callable)
+    declared: list[Any] = []
+    if projections:
+        if not database:
+            raise ConfigError(f"{place_of('projections')} needs a database for the tables. Give --database.")
+        with blaming("projections"):
+            declared = import_projections(projections)
+    with blaming("modules"):
+        types = _entity_types(modules)
     labels: dict[str, str] = {}
-    system = ActorSystem(schedules=plans, tasks=tasks, labels=labels, tls=tls, **options)
-    worker = Worker(system, pools, modules=[module_name(each) for each in modules], **settings) if pools else None
-    server = None if make_api is None else ApiServer(make_api, system, http)
-    if server is not None:
-        labels["http"] = server.address
-    run(_serve(system, worker, server, types, leave_delay_s))
-
-
-def import_modules(modules: tuple[str, ...]) -> None:
-    """Imports the modules that a user has named. Raises ``click.ClickException``."""
-    for module in modules:
-        _import(module_name(module))
-
-
-def module_name(given: str) -> str:
-    """Accepts ``shop.domain``, and ``shop/domain.py`` as shells complete it."""
-    name = ".".join(Path(given.removesuffix(".py")).parts) if "/" in given or Path(given).is_file() else given
-    if not all(part.replace("-", "_").isidentifier() for part in name.split(".")):
-        raise click.UsageError(
-            f"{given!r} is not a module name. Give one such as shop.domain, without a class or a colon, and run the "
-            "command in the directory that contains shop/."
-        )
-    return name
-
-
-def _import(module: str) -> None:
-    try:
-        import_user_module(module)
-    except SystemExit as error:
-        raise click.ClickException(
-            f"{module} exits the process when it is imported. Put its program under `if __name__ == '__main__':`."
-        ) from error
-    except Exception as error:
-        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-            raise click.ClickException(
-                f"There is no module {error.name} in {Path.cwd()} or in the packages of {sys.executable}. Run the "
-                "command in your project's directory, or install the project."
-            ) from error
-        raise click.ClickException(f"{module} cannot be imported:\n{_users_traceback(error)}") from error
-
-
-def _named(given: str, option: str, kind: str, is_right: Callable[[object], bool]) -> Any:
-    """Imports the object that an option names as ``MODULE:NAME``."""
-    module, colon, name = given.partition(":")
-    if not colon:
-        raise click.BadParameter(f"Give a module and the name of a {kind}, as MODULE:NAME.", param_hint=option)
-    _import(module := module_name(module))
-    found = getattr(sys.modules[module], name, None)
-    if not is_right(found):
-        raise click.ClickException(f"Module {module} has no {kind} named {name!r}. Check {option}.")
-    return found
+    member = pop_member_options(options)
+    system = CommandSystem(schedules=plans, tasks=tasks, labels=labels, shards=shards, console=console, **member)
+    projecting: AbstractAsyncContextManager[None] = nullcontext()
+    if projections and database:
+        projecting = projections_of(system, declared, database, pop_password(options, "database", database))
+    worker = None
+    if pools:
+        worker = Worker(system, pools, modules=[module_name(each) for each in modules], **pool_settings)
+    server = None
+    if make_api is not None:
+        with blaming("api"):
+            server = ApiServer(make_api, system)
+        with blaming("http"):
+            host_and_port(http)
+            if not check:  # A running node may have the port.
+                labels["http"] = server.bind(http)
+    if check:
+        report_checked()
+        return
+    run(_serve(system, worker, server, projecting, types, leave_delay_s))
 
 
 def _tasks(options: tuple[str, ...]) -> dict[str, Any]:
@@ -165,7 +177,7 @@ def _tasks(options: tuple[str, ...]) -> dict[str, Any]:
     tasks: dict[str, Any] = {}
     for given in options:
         name, equals, path = given.rpartition("=")
-        function = _named(path, "--task", "function", callable)
+        function = named(path, place_of("task"), "function", callable)
         if not equals:
             name = getattr(function, "__name__", "")
         if not name:
@@ -176,14 +188,6 @@ def _tasks(options: tuple[str, ...]) -> dict[str, Any]:
             )
         tasks[name] = function
     return tasks
-
-
-def _users_traceback(error: Exception) -> str:
-    """Formats an error of an import without the frames of this command and of the import system."""
-    frames = error.__traceback__
-    while frames is not None and frames.tb_frame.f_code.co_name != "<module>":
-        frames = frames.tb_next
-    return "".join(traceback.format_exception(type(error), error, frames)).rstrip()
 
 
 def _entity_types(modules: tuple[str, ...]) -> list[str]:
@@ -207,16 +211,24 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
 
 
 async def _serve(
-    system: ActorSystem, worker: Worker | None, server: ApiServer | None, types: list[str], leave_delay_s: float
+    system: CommandSystem,
+    worker: Worker | None,
+    server: ApiServer | None,
+    projecting: AbstractAsyncContextManager[None],
+    types: list[str],
+    leave_delay_s: float,
 ) -> None:
-    lifetime = Lifetime(system, worker)
-    try:
+    async with AsyncExitStack() as opened:
+        opened.push_async_callback(system.stop)
+        # The projections end after the hand-off, so that this node projects each shard for as long as it owns it.
+        lifetime = Lifetime(system, worker, [lambda: opened.enter_async_context(projecting)])
         if not await lifetime.started():
             return
         served = ""
         if server is not None:
             await server.start()
             served = f", and serves its API at http://{server.address}"
+        system.why_idle = None
         _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
         with suppress(OSError):  # a closed pipe is no reason to stop
             click.echo(printable(f"{system.node.name} runs {', '.join(types)}{served}"))
@@ -226,6 +238,4 @@ async def _serve(
         await system.leave(after_s=leave_delay_s)
         if server is not None:
             await server.stop()
-    finally:
-        await system.stop()
     _log.info("node.stopped", name=system.node.name)

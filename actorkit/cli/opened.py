@@ -9,7 +9,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 from rich.console import Console, RenderableType
@@ -20,20 +20,23 @@ from actorkit import logs
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.call_context import context
+from actorkit.cli.config import config_option, current_config, tls_of
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
-from actorkit.journal.urls import journal_from_url
+from actorkit.node import ActorSystem
 
 if TYPE_CHECKING:
     from actorkit.operations.members import Shards
 
 
+F = TypeVar("F", bound=Callable[..., Any])
+
 _OPERATOR_MAX_CHARS = 100
 _ESTIMATED_BY_S = 600.0
 """The period over which the speed is averaged to estimate the remaining time. A few seconds would be erratic."""
 
-journal_option = click.option(
+_journal_option = click.option(
     "--journal",
     metavar="URL",
     envvar="ACTORKIT_JOURNAL",
@@ -42,6 +45,11 @@ journal_option = click.option(
     help="The journal's URL, such as sqlite:///capacity.db.",
 )
 as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
+
+
+def journal_option(command: F) -> F:
+    """Add ``--journal``, and ``--config``, which can give its value."""
+    return _journal_option(config_option(command))
 
 
 class _TextTable(Table):
@@ -150,7 +158,8 @@ def _operator() -> str:
 
 def store_of(url: str) -> KeptStore:
     """Create the store for a URL, without opening it. Exit with an error if the URL names an in-memory journal."""
-    store = journal_from_url(url)
+    config = current_config()
+    store = config.store(url, config.password("journal", url))
     if parts_of(store).maintenance is None:
         raise click.ClickException(
             f"{redact(url)} is an in-memory journal, which no other process can open. Give a sqlite:// or "
@@ -158,6 +167,14 @@ def store_of(url: str) -> KeptStore:
         )
     # A URL never names a wrapper, so the store has the maintenance methods itself.
     return cast("KeptStore", store)
+
+
+def operator_system(url: str, *, operations: str | None = None) -> ActorSystem:
+    """Create a member that owns no shards, for a command that calls entities. It has the nodes' settings and TLS."""
+    config = current_config()
+    store = config.store(url, config.password("journal", url))
+    tls = tls_of(config.text("tls_certificate"), config.text("tls_key"), config.text("tls_authority"))
+    return ActorSystem(store, owns=False, operations=operations, tls=tls, settings=config.system_settings())
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from datetime import timedelta
@@ -10,9 +11,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from actorkit._postgres.dsn import postgres_body
+from actorkit.cli.config import config_option, load
+
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
 _DURATION_MAX: Final = timedelta(days=50 * 365)
+_HARMLESS: Final = ("init", "backup")
+"""The `JournalCommand`s that may take the URL from the environment or the file. A restore needs it typed."""
 
 
 if TYPE_CHECKING:
@@ -45,16 +51,30 @@ class JournalCommand(click.Command):
         super().__init__(*args, **kwargs)
         help = "The journal's URL, instead of the JOURNAL argument."
         self.params.append(click.Option(["--journal"], metavar="URL", expose_value=False, help=help))
+        self.params += click.command()(config_option(lambda: None)).params
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         end = args.index("--") if "--" in args else len(args)
-        url = None
-        for index, arg in enumerate(args[:end]):
-            if arg.startswith("--journal="):
-                url = arg.removeprefix("--journal=")
-            elif arg == "--journal" and index + 1 < end:
-                url = args[index + 1]
+        url = _value_of("--journal", args[:end])
+        if url is None and self.name in _HARMLESS and "--help" not in args and not any(map(_is_url, args)):
+            given = load(_value_of("--config", args[:end]) or os.environ.get("ACTORKIT_CONFIG")).text("journal")
+            if given is not None:
+                url = str(given.value)
         return super().parse_args(ctx, args if url is None else [url, *args])
+
+
+def _value_of(option: str, args: list[str]) -> str | None:
+    value = None
+    for index, arg in enumerate(args):
+        if arg.startswith(f"{option}="):
+            value = arg.removeprefix(f"{option}=")
+        elif arg == option and index + 1 < len(args):
+            value = args[index + 1]
+    return value
+
+
+def _is_url(arg: str) -> bool:
+    return ":/" in arg or postgres_body(arg) is not None
 
 
 class JournalGroup(click.Group):
@@ -81,11 +101,12 @@ def only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
         show_envvar=True,
         help="The journal's URL, instead of the JOURNAL argument.",
     )
+    @config_option
     @wraps(command)
     def with_url(url: str | None, journal: str | None, **options: object) -> None:
         if not url and not journal:
             raise click.UsageError(
-                "Give the journal's URL, such as sqlite:///capacity.db, as JOURNAL or with --journal."
+                "Give the journal's URL, such as sqlite:///capacity.db, as JOURNAL, with --journal or in --config."
             )
         command(url or journal, **options)
 

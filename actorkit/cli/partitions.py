@@ -16,8 +16,10 @@ import click
 from actorkit import logs
 from actorkit._postgres.address import parse_address
 from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.config import current_config, current_password
 from actorkit.cli.opened import as_json, print_table, store_of, table_of
 from actorkit.cli.options import JournalCommand, only_journal_url
+from actorkit.journal.settings import PostgresSettings
 
 if TYPE_CHECKING:
     from actorkit.journal.postgres.partitions.layout import Connector
@@ -35,7 +37,12 @@ def _connector(url: str, *, writes: bool = True) -> Connector:
     from actorkit.journal.postgres.partitions.layout import Connector
 
     logs.configure(level="WARNING")
-    return Connector(address)
+    config = current_config()
+    password = config.password("journal", url)
+    if password is not None:
+        # pg_dump and pg_restore take the password from the address.
+        address = replace(address, password=current_password(password))
+    return Connector(address, config.settings(PostgresSettings(), "postgres"), password)
 
 
 @click.command(cls=JournalCommand)

@@ -14,6 +14,7 @@ from prometheus_client import start_http_server
 from actorkit import logs
 from actorkit._util.extras import missing_package
 from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.config import config_option, current_config
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError, JournalError
@@ -22,7 +23,7 @@ from actorkit.remoting.security import host_and_port
 
 _VERIFY_AGAIN_S: Final = 60.0
 
-_database = click.option(
+_database_option = click.option(
     "--database",
     metavar="URL",
     envvar="ACTORKIT_DATABASE",
@@ -32,6 +33,10 @@ _database = click.option(
 )
 _name = click.argument("name")
 _version = click.option("--version", type=int, help="The projection's version; the newest by default.")
+
+
+def _database(command: Callable[..., None]) -> Callable[..., None]:
+    return _database_option(config_option(command))
 
 
 def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
@@ -46,7 +51,7 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         raise click.ClickException(missing_package("A projection", error.name, extra="tables")) from error
 
     async def run() -> None:
-        engine = engine_of(url)
+        engine = engine_of(url, password=current_config().password("database", url))
         try:
             if not creates:
                 if not await kept.has_projections(engine):
@@ -107,13 +112,16 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection import Projections
+        from actorkit.projection import Projections, ProjectionSettings
 
         stopped = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         declared = [_declared(name) for name in names]
-        async with Projections(journal, database, declared) as projections:
+        config = current_config()
+        settings = config.settings(ProjectionSettings(), "projection")
+        password = config.password("database", database)
+        async with Projections(journal, database, declared, settings=settings, password=password) as projections:
             click.echo(f"Running {', '.join(names)}. Press Ctrl-C to stop.")
             await stopped.wait()
             problems = [await projections.problem(each, deadline_s=0) for each in declared]

@@ -14,7 +14,15 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
+from actorkit.cli.opened import (
+    as_json,
+    journal_option,
+    operator_system,
+    print_table,
+    table_of,
+    with_journal,
+    with_listing,
+)
 from actorkit.cli.options import Duration, JournalGroup
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.ids import PersistenceId
@@ -421,7 +429,7 @@ def _pause_workflow(wanted: _Filter, names: tuple[str, ...], key: str | None, na
 def _client(journal: str) -> ActorSystem:
     # The log lines of this short-lived node are of no interest.
     logs.configure(level="ERROR")
-    return ActorSystem(journal, owns=False)
+    return operator_system(journal)
 
 
 def _act_on(

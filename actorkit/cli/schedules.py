@@ -13,11 +13,18 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
+from actorkit.cli.opened import (
+    as_json,
+    journal_option,
+    operator_system,
+    print_table,
+    table_of,
+    with_journal,
+    with_listing,
+)
 from actorkit.cli.options import JournalGroup
 from actorkit.errors import CallError, Rejected
 from actorkit.journal.protocols import Store
-from actorkit.node import ActorSystem
 from actorkit.schedules import Schedule, ScheduleStatus, list_schedules, read_schedule
 from actorkit.schedules.timetable import DECLARED
 
@@ -152,7 +159,7 @@ def _act_on(journal: str, names: tuple[str, ...], act: Callable[[Schedule, Sched
         found = {status.id: status for status in [await _find(store, name) for name in names]}
         failures: list[str] = []
         logs.configure(level="ERROR")
-        async with ActorSystem(journal, owns=False) as system:
+        async with operator_system(journal) as system:
             for status in found.values():
                 try:
                     click.echo(printable(await act(system.get(Schedule, status.id), status)))

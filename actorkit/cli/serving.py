@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
 import click
+import structlog
 
+from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.terminal import printable
+from actorkit.cli.config import Database, current_config, password_source, tls_of
+from actorkit.cli.config_file import Given
+from actorkit.cli.member_config import blaming, checked_settings, described, place_of, unknown_variables
 from actorkit.node import ActorSystem
-from actorkit.remoting.tls import TlsContexts, mutual_tls
+from actorkit.remoting.security import host_and_port
 from actorkit.workers import Worker
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -20,12 +26,17 @@ _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _OPERATIONS: Final = "127.0.0.1:9180"
 _FILE: Final = click.Path(exists=True, dir_okay=False)
 
+_log = structlog.get_logger("actorkit.node")
+
 
 def env_option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     """An option that an ``ACTORKIT_`` environment variable can also set."""
     variables = [f"ACTORKIT_{each.lstrip('-').upper().replace('-', '_')}" for each in (name, *aliases)]
     attributes.setdefault("show_default", True)
     return click.option(name, *aliases, envvar=variables, show_envvar=True, **attributes)
+
+
+modules_argument = click.argument("modules", nargs=-1, required=True, envvar="ACTORKIT_MODULES", metavar="MODULE...")
 
 
 def _with(command: F, *options: Callable[[F], F]) -> F:
@@ -74,20 +85,72 @@ def member_options(command: F) -> F:
         env_option("--tls-certificate", type=_FILE, help="This member's certificate, for mutual TLS between members."),
         env_option("--tls-key", type=_FILE, help="The private key of --tls-certificate."),
         env_option("--tls-authority", type=_FILE, help="The certificate of the cluster's certificate authority."),
+        password_options("journal", "the journal"),
+        click.option(
+            "--check",
+            is_flag=True,
+            help="Check the configuration, print each value that is set with its place, and exit. No database is "
+            "opened.",
+        ),
     )
 
 
-def pop_tls(options: dict[str, Any]) -> TlsContexts | None:
-    """Remove the TLS options, and return their contexts."""
-    files = {name: options.pop(f"tls_{name}") for name in ("certificate", "key", "authority")}
-    if not any(files.values()):
+def password_options(database: Database, of: str) -> Callable[[F], F]:
+    """Return a decorator that adds the two options for a PostgreSQL password that rotates."""
+    return lambda command: _with(
+        command,
+        env_option(
+            f"--{database}-password-file",
+            metavar="FILE",
+            help=f"A file with the PostgreSQL password of {of}. It is read again for each new connection.",
+        ),
+        env_option(
+            f"--{database}-password-function",
+            metavar="MODULE:NAME",
+            help=f"A function that returns the PostgreSQL password of {of}, for each new connection.",
+        ),
+    )
+
+
+def _pop_given(options: dict[str, Any], name: str) -> Given | None:
+    value = options.pop(name)
+    return Given(value, place_of(name)) if value else None
+
+
+def pop_password(options: dict[str, Any], database: Database, url: str | None) -> PasswordSource | None:
+    """Remove the password options. SQLite needs none, so that the same file serves in development."""
+    file = _pop_given(options, f"{database}_password_file")
+    function = _pop_given(options, f"{database}_password_function")
+    if url is None or postgres_body(url) is None:
         return None
-    if not all(files.values()):
-        raise click.UsageError("Give --tls-certificate, --tls-key and --tls-authority together.")
-    try:
-        return mutual_tls(**files)
-    except OSError as error:
-        raise click.UsageError(f"The --tls files cannot be used: {error}. Give PEM files that match.") from error
+    return password_source(file, function)
+
+
+def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options of every member, and return the keyword arguments of its ``ActorSystem``."""
+    for variable, similar in unknown_variables().items():
+        _log.warning("node.unknown_variable", variable=variable, did_you_mean=similar)
+    config = current_config()
+    checked_settings(config)
+    arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
+    for name in ("listen", "advertise", "operations"):
+        if arguments[name]:
+            with blaming(name):
+                host_and_port(arguments[name])
+    arguments["settings"] = config.system_settings()
+    arguments["tls"] = tls_of(*(_pop_given(options, f"tls_{name}") for name in ("certificate", "key", "authority")))
+    url = options.pop("journal")
+    password = pop_password(options, "journal", url)
+    with blaming("journal"):
+        arguments["journal"] = config.store(url, password)
+    return arguments
+
+
+def report_checked() -> None:
+    """Print the result of ``--check``."""
+    for line in described():
+        click.echo(printable(line))
+    click.echo("The configuration is valid.")
 
 
 def pool_options(command: F) -> F:
@@ -147,14 +210,27 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
     return pools
 
 
+class CommandSystem(ActorSystem):
+    """Is ready only while all parts of the command run, so that a broken release replaces no working one."""
+
+    why_idle: str | None = "it is starting"
+
+    @property
+    def ready(self) -> str | None:
+        return super().ready or self.why_idle
+
+
 class Lifetime:
-    """Starts a system and its worker, and handles SIGTERM and SIGINT.
+    """Starts a system, its other ``parts`` and its worker, and handles SIGTERM and SIGINT.
 
     The first signal sets ``stopping``. A further one cuts the worker's grace period short, or else ends the process.
     """
 
-    def __init__(self, system: ActorSystem, worker: Worker | None) -> None:
+    def __init__(
+        self, system: ActorSystem, worker: Worker | None, parts: Sequence[Callable[[], Awaitable[object]]] = ()
+    ) -> None:
         self._system = system
+        self._parts = parts
         self._worker = worker
         self.stopping = asyncio.Event()
         self._hurrying = asyncio.Event()
@@ -164,6 +240,8 @@ class Lifetime:
 
     async def _start(self) -> None:
         await self._system.start()
+        for start in self._parts:
+            await start()
         if self._worker is not None:
             await self._worker.start()
 

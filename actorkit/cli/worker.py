@@ -12,37 +12,32 @@ import structlog
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.node import module_name
+from actorkit.cli.member_config import MemberCommand, blaming, member_config_option
+from actorkit.cli.node import node
 from actorkit.cli.opened import journal_option
 from actorkit.cli.serving import (
+    CommandSystem,
     Lifetime,
     env_option,
     member_options,
+    modules_argument,
     pool_options,
+    pop_member_options,
     pop_pool_options,
-    pop_tls,
+    report_checked,
     slots_by_pool,
 )
-from actorkit.node import ActorSystem
+from actorkit.cli.user_code import import_modules, module_name
 from actorkit.process import run
 from actorkit.workers import Worker
 
 _log = structlog.get_logger("actorkit.workers")
 
 
-class _WorkerSystem(ActorSystem):
-    """Is ready only while it serves, so that a deploy with a broken import replaces no working release."""
-
-    why_idle: str | None = "its slots are loading their steps"
-
-    @property
-    def ready(self) -> str | None:
-        return super().ready or self.why_idle
-
-
-@click.command()
-@click.argument("modules", nargs=-1, required=True, metavar="MODULE...")
+@click.command(cls=MemberCommand, shares_file_with=node)
+@modules_argument
 @journal_option
+@member_config_option
 @env_option(
     "--serve",
     multiple=True,
@@ -52,7 +47,7 @@ class _WorkerSystem(ActorSystem):
 )
 @pool_options
 @member_options
-def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, **options: Any) -> None:
+def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, check: bool, **options: Any) -> None:
     """Run the steps of worker pools.
 
     Each slot is a process that imports every MODULE, such as shop.jobs, from the current directory or the Python path.
@@ -66,15 +61,26 @@ def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, **optio
         raise click.UsageError(
             "No node can share a journal in memory. Use their --journal, or `actorkit node --serve`."
         )
-    pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
+    with blaming("serve"):
+        pools = slots_by_pool(serve, slots)
+    settings = pop_pool_options(options)
     logs.configure(json=not os.isatty(2), level=settings["log_level"])
-    system = _WorkerSystem(client=True, console="off", tls=tls, **options)
+    system = CommandSystem(client=True, console="off", **pop_member_options(options))
+    system.why_idle = "its slots are loading their steps"
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
-    run(_serve(system, Worker(system, pools, modules=[module_name(each) for each in modules], **settings), pools))
+    with blaming("modules"):
+        names = [module_name(each) for each in modules]
+        if check:
+            import_modules(modules)  # Otherwise only the slots import them.
+    slot_worker = Worker(system, pools, modules=names, **settings)
+    if check:
+        report_checked()
+        return
+    run(_serve(system, slot_worker, pools))
 
 
-async def _serve(system: _WorkerSystem, worker: Worker, pools: dict[str, int]) -> None:
+async def _serve(system: CommandSystem, worker: Worker, pools: dict[str, int]) -> None:
     lifetime = Lifetime(system, worker)
     try:
         if not await lifetime.started():

@@ -1,0 +1,241 @@
+"""The configuration that every command shares: the file of ``--config``, and the ``ACTORKIT_`` variables above it.
+
+A command takes from it only what it needs to reach the journal. ``member_config`` checks all of it, for nodes and
+workers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from inspect import isawaitable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+
+import click
+
+from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.redaction import redact
+from actorkit.cli.config_file import UNDECODED, ConfigError, Given, Key, read_entries, read_text, why_unreadable
+from actorkit.cli.config_values import changed, settings_in
+from actorkit.config import SystemSettings
+from actorkit.journal.parts import parts_of
+from actorkit.journal.settings import PostgresSettings, SqliteSettings
+from actorkit.journal.urls import journal_from_url
+from actorkit.remoting.tls import TlsContexts, mutual_tls
+
+if TYPE_CHECKING:
+    from actorkit.journal.protocols import Store
+
+F = TypeVar("F", bound=Callable[..., Any])
+S = TypeVar("S")
+Database = Literal["journal", "database"]
+
+_META: Final = "actorkit.config"
+_LOCKS: Final = ("postgres", "lock_directory")
+_LOCKS_VARIABLE: Final = "ACTORKIT_LOCK_DIRECTORY"
+_FUNCTION: Final = re.compile(r"[\w.]+:\w+")
+
+
+def variable_of(key: Key) -> str:
+    """Return the environment variable for a key, such as ``ACTORKIT_SHARDING__PASSIVATE_AFTER_S``."""
+    return f"ACTORKIT_{'__'.join(key).upper()}"
+
+
+class Config:
+    """The values of the file, and of the environment, which overrides them one by one."""
+
+    def __init__(self, entries: Mapping[Key, Given], environment: Mapping[str, str] = os.environ) -> None:
+        self.entries = entries
+        self.environment = environment
+
+    def given(self, key: Key, *, may_be_empty: bool = False) -> Given | None:
+        """Return a value. An empty variable counts as unset, because Compose passes an unset one so."""
+        variable = variable_of(key)
+        value = self.environment.get(variable)
+        if value or (may_be_empty and value is not None):
+            return Given(value, variable)
+        return self.entries.get(key)
+
+    def text(self, name: str) -> Given | None:
+        """Return the value of an option that takes text."""
+        given = self.given((name,))
+        if given is not None and not isinstance(given.value, str):
+            raise ConfigError(f"{given.place} must be text in quotes.")
+        return given
+
+    def given_settings(self, defaults: object, within: Key = ()) -> dict[Key, Given]:
+        """Return the values that the user has set for the fields of a settings object."""
+        found: dict[Key, Given] = {}
+        for key, setting in settings_in(defaults, within):
+            given = self.given(key, may_be_empty=setting.kind is str)
+            if given is not None:
+                found[key] = given
+        # This older variable is the default of the setting, but like every variable it overrides the file.
+        if _LOCKS in found and variable_of(_LOCKS) not in self.environment and _LOCKS_VARIABLE in self.environment:
+            found[_LOCKS] = Given(self.environment[_LOCKS_VARIABLE], _LOCKS_VARIABLE)
+        return found
+
+    def settings(self, defaults: S, *within: str) -> S:
+        """Return a settings object, such as ``PostgresSettings()``, with the values of the table ``within``."""
+        return changed(defaults, self.given_settings(defaults, within), within)
+
+    def password(self, database: Database, url: str) -> PasswordSource | None:
+        """Return the source of the password for ``url``, if it is the configured journal or database.
+
+        An operator may name another server, or another role, which must not get this password.
+        """
+        configured = self.text(database)
+        if configured is None:
+            is_meant = redact(url) == url  # The URL has no password of its own.
+        else:
+            is_meant = configured.value == url
+        if not is_meant or postgres_body(url) is None:
+            return None
+        return password_source(self.text(f"{database}_password_file"), self.text(f"{database}_password_function"))
+
+    def store(self, url: str, password: PasswordSource | None) -> Store:
+        """Create the store for a URL, with the settings of its engine. The store is not opened."""
+        # This checks the URL, and that its driver is installed.
+        plain = journal_from_url(url)
+        if postgres_body(url) is not None:
+            from actorkit.journal.postgres import PostgresJournal
+
+            return PostgresJournal(url, settings=self.settings(PostgresSettings(), "postgres"), password=password)
+        local = parts_of(plain).local_file
+        if local is None:
+            return plain
+        from actorkit.journal.sqlite import SqliteJournal
+
+        return SqliteJournal(local.file, settings=self.settings(SqliteSettings(), "sqlite"))
+
+    def system_settings(self) -> SystemSettings:
+        """Return the settings of an ``ActorSystem``."""
+        given = self.given_settings(SystemSettings())
+        settings = changed(SystemSettings(), given)
+        lease_s = settings.cluster.lease_s
+        announce_s = settings.cluster.announce_s
+        # A user who changes one of the two gets healthy nodes that take each other for dead.
+        if not 0 < announce_s <= lease_s / 3 + 1e-9:
+            places = [given[key].place for key in (("cluster", "lease_s"), ("cluster", "announce_s")) if key in given]
+            raise ConfigError(
+                f"cluster.announce_s ({announce_s:g}) must be positive, and at most a third of cluster.lease_s "
+                f"({lease_s:g}). Check {'; '.join(places)}."
+            )
+        return settings
+
+
+def password_source(file: Given | None, function: Given | None) -> PasswordSource | None:
+    """Return what the options ``..._password_file`` and ``..._password_function`` name."""
+    if file is not None and function is not None:
+        raise ConfigError(f"{file.place} and {function.place} both give the password. Remove one.")
+    if file is not None:
+        read = partial(_password_in, Path(str(file.value)))
+        try:
+            read()
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"{file.place} names a file that cannot be used: {why_unreadable(error)}.") from None
+        return read
+    if function is None:
+        return None
+    if not _FUNCTION.fullmatch(str(function.value)):
+        raise ConfigError(f"{function.place} must name a function as MODULE:NAME, such as shop.secrets:fetch_token.")
+    from actorkit.cli.user_code import named
+
+    return named(str(function.value), function.place, "function", callable)
+
+
+def tls_of(certificate: Given | None, key: Given | None, authority: Given | None) -> TlsContexts | None:
+    """Return the contexts that the three TLS options name."""
+    places = "; ".join(each.place for each in (certificate, key, authority) if each is not None)
+    if not places:
+        return None
+    if certificate is None or key is None or authority is None:
+        raise ConfigError(f"Give --tls-certificate, --tls-key and --tls-authority together, not only {places}.")
+    try:
+        return mutual_tls(certificate=str(certificate.value), key=str(key.value), authority=str(authority.value))
+    except OSError as error:
+        raise ConfigError(f"The TLS files cannot be used: {error}. Give PEM files that match, in {places}.") from error
+
+
+def _password_in(file: Path) -> str:
+    # Editors and `echo` end the line. Spaces may belong to the password.
+    password = read_text(file).strip("\n")
+    if not password or "\n" in password:
+        raise ValueError("it must hold the password on one line, and nothing else")
+    if UNDECODED in password:
+        raise ValueError("its encoding is unknown, so save it as UTF-8")
+    return password
+
+
+def current_password(source: PasswordSource) -> str:
+    """Call a password source once, for a program such as pg_dump."""
+
+    async def ask() -> object:
+        result = source()
+        return await result if isawaitable(result) else result
+
+    try:
+        password = asyncio.run(ask())
+    except Exception as error:  # noqa: BLE001 - its text may hold a secret
+        raise click.ClickException(f"The password function raised {type(error).__name__}.") from None
+    if not isinstance(password, str):
+        raise click.ClickException(f"The password function returned {type(password).__name__}, not str.")
+    return password
+
+
+def load(file: str | None) -> Config:
+    """Read the file, if there is one."""
+    return Config(read_entries(Path(file)) if file else {})
+
+
+def use(context: click.Context, config: Config) -> None:
+    """Make ``config`` the result of ``current_config`` for this command and its subcommands."""
+    context.meta[_META] = config
+
+
+def current_config() -> Config:
+    """Return the configuration of the running command. One without ``--config`` still reads the variable."""
+    context = click.get_current_context(silent=True)
+    if context is not None and _META in context.meta:
+        return context.meta[_META]
+    return load(os.environ.get("ACTORKIT_CONFIG"))
+
+
+def _use_urls(context: click.Context, _: click.Parameter, file: str | None) -> None:
+    config = load(file)
+    use(context, config)
+    urls: dict[str, object] = {}
+    for name in ("journal", "database"):
+        given = config.text(name)
+        if given is not None:
+            urls[name] = given.value
+    if "database" in urls:
+        urls["databases"] = [urls["database"]]  # The console takes several.
+    context.default_map = urls
+
+
+def config_option(
+    command: F,
+    read: Callable[[click.Context, click.Parameter, Any], None] = _use_urls,
+    help: str = "The nodes' TOML file, for its URLs, passwords and settings.",
+) -> F:
+    """Add ``--config``, unless another decorator has done so. It is read first, and sets other options' defaults."""
+    function: Any = command
+    if getattr(function, "takes_config", False):
+        return command
+    function.takes_config = True
+    option = click.option(
+        "--config",
+        metavar="FILE",
+        envvar="ACTORKIT_CONFIG",
+        show_envvar=True,
+        is_eager=True,
+        expose_value=False,
+        callback=read,
+        help=help,
+    )
+    return option(command)

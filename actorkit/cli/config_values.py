@@ -1,0 +1,166 @@
+"""Builds settings objects from the values of a file or of the environment, by the annotations of their fields."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from enum import Enum
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from actorkit._util.retired_settings import retired_defaults
+from actorkit.cli.config_file import ConfigError, Given, Key
+from actorkit.errors import ConfigurationError
+
+S = TypeVar("S")
+
+_SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([KMG])iB?", re.ASCII | re.IGNORECASE)
+_UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
+_BOOLEANS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_MAY_BE_ZERO: Final = frozenset({"restarts_max"})
+
+
+@dataclasses.dataclass(frozen=True)
+class Setting:
+    """A field of a settings class that holds a plain value."""
+
+    name: str
+    kind: Any
+    """The annotation, without ``| None``."""
+    is_optional: bool
+    default: object
+
+    @property
+    def minimum(self) -> int:
+        """Users write 0 for "no limit", but a limit of 0 would let nothing through."""
+        is_limit = self.kind is int and "max" in self.name.split("_")
+        return int(is_limit and self.default != 0 and self.name not in _MAY_BE_ZERO)
+
+    @property
+    def choices(self) -> dict[str, object]:
+        if get_origin(self.kind) is Literal:
+            return {str(each).lower(): each for each in get_args(self.kind)}
+        if isinstance(self.kind, type) and issubclass(self.kind, Enum):
+            return {each.name.lower(): each for each in self.kind}
+        return {}
+
+    @property
+    def expected(self) -> str:
+        """The valid values in words, or an empty string if only Python can give a value."""
+        if self.choices:
+            text = f"one of {', '.join(self.choices)}"
+        elif self.kind is bool:
+            text = "true or false"
+        elif self.kind is str:
+            return "text in quotes"
+        elif self.kind is int and self.name.endswith("_bytes"):
+            text = f'a number of bytes from {self.minimum}, or a size such as "64 MiB"'
+        elif self.kind is int:
+            text = f"a whole number from {self.minimum}"
+        elif self.kind is float and self.name.endswith("_s") and not self.name.endswith("_per_s"):
+            text = "a number of seconds from 0, without a unit"
+        elif self.kind is float:
+            text = "a number from 0"
+        else:
+            return ""
+        return f'{text}, or "none"' if self.is_optional else text
+
+    def convert(self, given: Given) -> object:
+        """Return the value for the field. Text is accepted for every kind, because a variable holds nothing else."""
+        if not self.expected:
+            raise ConfigError(f"{given.place} can only be set in Python. Remove it.")
+        with suppress(ValueError, KeyError, OverflowError):
+            return self._converted(given.value)
+        raise ConfigError(f"{given.place} must be {self.expected}.")
+
+    def _converted(self, value: object) -> object:
+        if self.kind is str:
+            if not isinstance(value, str):
+                raise ValueError
+            return value
+        text = str(value).strip().lower()
+        if self.is_optional and text == "none":
+            return None
+        if self.choices:
+            return self.choices[text]
+        if self.kind is bool:
+            return _BOOLEANS[text]
+        return self._number(text)
+
+    def _number(self, text: str) -> float:
+        size = _SIZE.fullmatch(text)
+        if size is not None and self.name.endswith("_bytes"):
+            text = str(int(float(size[1]) * _UNITS[size[2].upper()]))
+        number = float(text)
+        if math.isnan(number) or number < self.minimum:
+            raise ValueError
+        if self.kind is float:
+            return number
+        if number >= sys.maxsize:
+            return sys.maxsize
+        # Where a point separates thousands, "10.000" does not mean 10.
+        if not number.is_integer() or re.fullmatch(r"\d+\.\d{3}", text):
+            raise ValueError
+        return int(text) if text.isdecimal() else int(number)
+
+
+def _is_group(value: object) -> bool:
+    return isinstance(value, msgspec.Struct) or dataclasses.is_dataclass(value)
+
+
+@cache
+def _annotations(cls: type[Any]) -> dict[str, Any]:
+    """Return the annotation of each field that is not retired."""
+    if issubclass(cls, msgspec.Struct):
+        retired = retired_defaults(cls)
+        return {each.name: each.type for each in msgspec.structs.fields(cls) if each.name not in retired}
+    hints = get_type_hints(cls)
+    return {each.name: hints[each.name] for each in dataclasses.fields(cls)}
+
+
+def settings_in(defaults: Any, within: Key = ()) -> Iterator[tuple[Key, Setting]]:
+    """Yield the settings of an object, and of the groups in it."""
+    cls: Any = type(defaults)
+    for name, annotation in _annotations(cls).items():
+        default = getattr(defaults, name)
+        if _is_group(default):
+            yield from settings_in(default, (*within, name))
+        else:
+            yield (*within, name), _setting(name, annotation, default)
+
+
+def _setting(name: str, annotation: Any, default: object) -> Setting:
+    if get_origin(annotation) in (Union, UnionType):
+        kinds = [each for each in get_args(annotation) if each is not NoneType]
+        if len(kinds) == 1:
+            return Setting(name, kinds[0], is_optional=True, default=default)
+    return Setting(name, annotation, is_optional=False, default=default)
+
+
+def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
+    """Return ``defaults`` with the given values. Everything else keeps its default, also in a group that changes."""
+    original: Any = defaults
+    cls: Any = type(defaults)
+    changes: dict[str, object] = {}
+    places: list[str] = []
+    for name, annotation in _annotations(cls).items():
+        key = (*within, name)
+        default = getattr(defaults, name)
+        if _is_group(default):
+            changes[name] = changed(default, given, key)
+        elif key in given:
+            changes[name] = _setting(name, annotation, default).convert(given[key])
+            places.append(given[key].place)
+    # The constructor, unlike msgspec's `replace`, runs the checks of the class in every version of msgspec.
+    kept = {name: getattr(original, name) for name in _annotations(cls)}
+    try:
+        return cls(**{**kept, **changes})
+    except (ConfigurationError, ValueError) as error:
+        raise ConfigError(f"{error} Check {'; '.join(places)}.") from None

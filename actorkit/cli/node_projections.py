@@ -1,0 +1,70 @@
+"""The projections of ``actorkit node --projections``."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import Any, cast
+
+import click
+
+from actorkit._postgres.dsn import PasswordSource
+from actorkit._util.extras import missing_package
+from actorkit._util.redaction import redact
+from actorkit.cli.config import current_config
+from actorkit.cli.member_config import blaming, place_of
+from actorkit.cli.user_code import named
+from actorkit.node import ActorSystem
+
+
+def import_projections(names: Sequence[str]) -> list[Any]:
+    """Import what each ``MODULE:NAME`` means: a projection, its class, or a list of those."""
+    try:
+        from actorkit.projection import AtLeastOnce, Projection
+    except ModuleNotFoundError as error:
+        raise click.ClickException(missing_package("--projections", error.name, extra="tables")) from error
+    declared: list[Any] = []
+    for name in names:
+        found = named(name, place_of("projections"), "projection", lambda it: it is not None)
+        items = cast("Sequence[Any]", found) if isinstance(found, list | tuple) else [found]
+        for each in items:
+            if isinstance(each, type) and issubclass(each, Projection | AtLeastOnce):
+                declared.append(_instance(each))
+            else:
+                declared.append(each)
+    return declared
+
+
+def _instance(cls: type[Any]) -> Any:
+    try:
+        return cls()
+    except TypeError as error:
+        raise click.ClickException(f"{cls.__name__}() has failed: {error}. Name an instance of it.") from error
+
+
+def projections_of(
+    system: ActorSystem, declared: list[Any], database: str, password: PasswordSource | None
+) -> AbstractAsyncContextManager[None]:
+    """Check the projections at once, so that a mistake ends the command before the node joins."""
+    from sqlalchemy.exc import SQLAlchemyError
+
+    from actorkit.projection import Projections, ProjectionSettings
+    from actorkit.projection.engine import engine_of
+
+    settings = current_config().settings(ProjectionSettings(), "projection")
+    with blaming("database"):
+        engine_of(database)  # It connects to nothing yet.
+    with blaming("projections"):
+        projections = Projections(system, database, declared, settings=settings, password=password)
+
+    @asynccontextmanager
+    async def running() -> AsyncGenerator[None]:
+        async with AsyncExitStack() as opened:
+            try:
+                await opened.enter_async_context(projections)
+            except SQLAlchemyError as error:
+                why = str(error).partition("\n")[0]
+                raise click.ClickException(f"The projections cannot use {redact(database)}: {why}") from error
+            yield
+
+    return running()
