@@ -54,6 +54,9 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.retention.retention import Retention
+from actorkit.sharded.declaration import sharded_type_of
+from actorkit.sharded.host import ShardedHost
+from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.following import EventFeeds
 from actorkit.sharding.interfaces import check_interfaces, publish_interface
 from actorkit.sharding.region import Region, declared_types
@@ -93,6 +96,8 @@ class Stage(IntEnum):
     OUTBOX = auto()
     EVENT_STREAMS = auto()
     HAND_OFF = auto()
+    SHARDED_ACTORS = auto()
+    """A hand-off stops the actors of its shard. The others stop here, and may still save to entities."""
     ENTITIES = auto()
     READ_MODEL = auto()
     MEMBERSHIP = auto()
@@ -167,6 +172,7 @@ class NodeParts:
     region: Region
     relay: AnyRelay
     runner: RunHost
+    sharded: ShardedHost
     event_feeds: EventFeeds
     retention: Retention
     readiness: Readiness
@@ -180,9 +186,11 @@ class NodeParts:
             task.spare(asyncio.current_task())
 
     def waits_for_caller(self) -> bool:
-        """Return whether the caller is a cluster task, a plain actor or a step for which a stop of the node waits."""
+        """Return whether the caller is a cluster task, an actor or a step for which a stop of the node waits."""
         caller = asyncio.current_task()
         if self.runtime.runs_in(caller) or any(task.waits_for(caller) for task in self.tasks):
+            return True
+        if self.sharded.runs_caller():
             return True
         attempt = current_attempt.get(None)
         if attempt is None or step_dependencies.get(None) is not self.runner.services.dependencies:
@@ -208,7 +216,7 @@ async def open_store(store: Store, options: NodeOptions, shutdown: Shutdown) -> 
         await check_supported(store)
     if not read_only:
         # This comes first, because a release that is refused must not become known to the journal.
-        await check_interfaces(store, declared.values(), owns=owns)
+        await check_interfaces(store, [*declared.values(), *sharded_types(options.entities)], owns=owns)
     schemas, newer = await check_schemas(
         store,
         declared,
@@ -337,7 +345,7 @@ async def assemble(
     region.subscribe(registered=retention.add)
     shutdown.add(Stage.RETENTION, retention.close)
 
-    # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
+    # 4. Build the parts that deliver calls to entities: the outbox relay, workflow runs and sharded actors.
     relay = _relay(region, clock, settings)
     runner = RunHost(
         region,
@@ -348,12 +356,24 @@ async def assemble(
         randomness=randomness,
         overrides=options.overrides,
     )
+    actor_types = sharded_types(options.entities)
+    sharded = ShardedHost(
+        region,
+        cluster,
+        actor_types,
+        settings=settings.sharded,
+        actors=settings.actors,
+        sharding=settings.sharding,
+        randomness=randomness,
+    )
+    shutdown.add(Stage.SHARDED_ACTORS, sharded.stop)
 
     # 5. Register the entity types, and join the cluster. Shards are acquired from here on.
     region.start()
     runner.ends.chosen = options.entities
     for cls in options.entities:
-        region.register(cls)
+        if sharded_type_of(cls) is None:
+            region.register(cls)
     for declared in types:
         if declared.published and not options.client:
             read_model.add(region.register(declared.cls))
@@ -365,7 +385,7 @@ async def assemble(
     presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
     clustering = Clustering(cluster, remoting, region, read_model, presences)
     # The same types as in ``open_store``, so that a node which restarts recognizes its own release.
-    publish_interface(cluster, declared_types(options.entities).values())
+    publish_interface(cluster, [*declared_types(options.entities).values(), *actor_types])
     clustering.start()
     shutdown.add(Stage.JOINING, partial(_finish_joining, cluster, region, runtime, settings.sharding.drain_timeout_s))
     shutdown.add(Stage.LEAVING, cluster.leave)
@@ -398,6 +418,7 @@ async def assemble(
         region=region,
         relay=relay,
         runner=runner,
+        sharded=sharded,
         event_feeds=event_feeds,
         retention=retention,
         readiness=Readiness(store, system.standby, cluster, region.leases, read_model),

@@ -13,6 +13,7 @@ from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.remoting.settings import RemotingSettings
+from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workflow.settings import WorkflowSettings
 
@@ -43,6 +44,8 @@ class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Membership and failure detection."""
     workflows: WorkflowSettings = WorkflowSettings()
     """Workflow execution."""
+    sharded: ShardedSettings = ShardedSettings()
+    """Instances of `ShardedActor`: their number, mailboxes and time limits."""
 
 
 if not TYPE_CHECKING:

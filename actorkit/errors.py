@@ -348,7 +348,7 @@ class OutcomeUnknown(CallError):
     def __str__(self) -> str:
         return (
             f"It is unknown whether {self.target} executed the call: {_ended(self.why)} Retry with the same "
-            "idempotency key, so that the call takes effect only once."
+            "idempotency key, if the call can take one, so that it takes effect only once."
         )
 
 

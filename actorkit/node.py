@@ -46,6 +46,8 @@ from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
+from actorkit.sharded.actor import ShardedActor
+from actorkit.sharded.declaration import addressable_type_of
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import ATOMICALLY_METHOD
 from actorkit.workflow.attempt.dependencies import Override, overrides_by_dependency
@@ -67,12 +69,13 @@ if TYPE_CHECKING:
     from actorkit.retention.retention import Retention
     from actorkit.schedules.cron import SchedulePlan
     from actorkit.schedules.declared import Declarations
+    from actorkit.sharded.host import ShardedHost
     from actorkit.sharding.following import EventFeeds
     from actorkit.sharding.region import Region
     from actorkit.workflow.runner.host import RunHost
 
 
-A = TypeVar("A", bound="PersistentActor[Any, Any]")
+A = TypeVar("A", bound="PersistentActor[Any, Any] | ShardedActor")
 E = TypeVar("E", bound=Event)
 M = TypeVar("M")
 R = TypeVar("R")
@@ -113,7 +116,8 @@ class ActorSystem:
         shards: The number of shards of a new journal, 256 by default. It cannot be changed later. For an existing
             journal it is only checked.
         entities: Entity classes whose published values must be available from the start. Needed only for a class that
-            is defined after the start, or that shares its name with another.
+            is defined after the start, or that shares its name with another. Subclasses of `ShardedActor` may be
+            listed too.
         dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
         schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. A schedule
             runs while a node declares it, and changes once the nodes that declare it agree. `{}` removes the schedules
@@ -158,7 +162,7 @@ class ActorSystem:
         *,
         name: str | None = None,
         shards: int | None = None,
-        entities: Sequence[type[PersistentActor[Any, Any]]] = (),
+        entities: Sequence[type[PersistentActor[Any, Any] | ShardedActor]] = (),
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
         tasks: Sequence[_Task] | Mapping[str, _Task] = (),
@@ -274,6 +278,8 @@ class ActorSystem:
         """Delivers the messages and reminders in the outbox. For advanced use."""
         self.runner: RunHost
         """Executes workflow runs on this node. For advanced use."""
+        self.sharded: ShardedHost
+        """Runs this node's instances of `ShardedActor`. For advanced use."""
         self.retention: Retention
         """Removes finished runs once their `keep=` period has passed. For advanced use.
 
@@ -354,6 +360,7 @@ class ActorSystem:
         self.region = parts.region
         self.relay = parts.relay
         self.runner = parts.runner
+        self.sharded = parts.sharded
         self.retention = parts.retention
         self.console_url = parts.console_url
         self._event_feeds = parts.event_feeds
@@ -378,7 +385,7 @@ class ActorSystem:
         Every caller waits for the same stop. Cancelling a caller ends only its wait; an `async with` block waits even
         then. During `start`, the node stops as soon as it has started.
 
-        The node waits for its own steps and plain actors, so in one of those this method begins the stop and returns at
+        The node waits for its own steps and actors, so in one of those this method begins the stop and returns at
         once. A cluster task that begins the stop is not cancelled, and waits for the end.
         """
         if self._may_wait_for_stop():
@@ -519,16 +526,17 @@ class ActorSystem:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Return a reference to an entity or a workflow run. This does no I/O.
+        """Return a reference to an entity, a sharded actor or a workflow run. This does no I/O.
 
         An entity does not have to be created: the first call to an id activates it.
 
         Args:
-            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
-            id: The id of the entity or run, 1 to 256 characters.
+            cls: An entity class, a subclass of `ShardedActor`, a function marked with `@workflow`, or a `@step` to run
+                as a background job.
+            id: The id of the entity, actor or run, 1 to 256 characters.
 
         Returns:
-            For an entity, a reference that is typed as the class and has its commands and queries. For a workflow or
+            For a class, a reference that is typed as the class and has its commands and queries. For a workflow or
             a job, a `RunReference`.
 
         Raises:
@@ -537,10 +545,16 @@ class ActorSystem:
         if not isinstance(cls, type):
             self._check_started()
             return addressed(cls).reference(self.runner.ends, id)
+        # Not a function, because this is on the path of every call to an entity.
+        sharded = getattr(cls, "__sharded_type__", None)
+        if sharded is not None:
+            self._check_started()
+            self.sharded.register(sharded)
+            return EntityReference(self.region, PersistenceId.checked(sharded.name, id), sharded.handlers)
         entity_type = self._registered(cls)
         return EntityReference(self.region, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 
-    def owner_of(self, cls: type[PersistentActor[Any, Any]], id: str) -> NodeId | None:
+    def owner_of(self, cls: type[PersistentActor[Any, Any] | ShardedActor], id: str) -> NodeId | None:
         """Return the node that owns an entity, as in `Member.node`, or `None` if this node knows of no owner.
 
         This does no I/O. The result is only a hint for routing requests, because a shard can move at any time.
@@ -549,7 +563,7 @@ class ActorSystem:
             InvalidId: The id is empty, too long or not a string.
         """
         self._check_started()
-        return self.region.owner_of(PersistenceId.checked(entity_type_of(cls).name, id))
+        return self.region.owner_of(PersistenceId.checked(addressable_type_of(cls).name, id))
 
     async def admit(
         self, *, deadline_s: float | None = None, transport: asyncio.BaseTransport | None = None, weight: int = 1

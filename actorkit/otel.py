@@ -152,6 +152,17 @@ class _Tracer:
             span.set_attribute("actorkit.calls", [f"{step.pid.type}.{step.handler.name}" for step in call.args])
         return _TransactionSpan(span, _within(trace, span.get_span_context()))
 
+    def actor(self, call: Call[Any]) -> _ActorSpan | None:
+        trace = call.trace
+        # The context variables end with the handler, so nothing is detached.
+        if not self._is_wanted(trace, is_late=False, may_be_root=True):
+            otel_context.attach(_context_of(trace))
+            return None
+        attributes = {"actorkit.entity": str(call.pid), "actorkit.kind": call.handler.kind.name}
+        span = self._start(f"{call.pid.type}.{call.handler.name}", SpanKind.SERVER, trace, attributes, is_late=False)
+        otel_context.attach(otel_trace.set_span_in_context(span, Context()))
+        return _ActorSpan(span)
+
     def enter_workflow(self, trace: Trace, is_replaying: Callable[[], bool]) -> None:
         parent = get_current_span(_context_of(trace)).get_span_context()
         otel_context.attach(otel_trace.set_span_in_context(_WorkflowParent(parent, is_replaying), Context()))
@@ -298,6 +309,16 @@ class _TransactionSpan:
         self._span.set_attribute("actorkit.retries", retries)
         if isinstance(error, CallError) and error.call_index is not None:
             self._span.set_attribute("actorkit.call_index", error.call_index)
+        _end(self._span, error)
+
+
+class _ActorSpan:
+    __slots__ = ("_span",)
+
+    def __init__(self, span: Span) -> None:
+        self._span = span
+
+    def end(self, error: BaseException | None) -> None:
         _end(self._span, error)
 
 

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from actorkit.errors import (
+    ActorFailed,
     HandlerFailed,
     IdempotencyKeyReused,
     InvalidCursor,
@@ -118,6 +119,8 @@ class Problem(Exception):
                 return cls(429, "overloaded", _SEND_AGAIN, retryable=True, headers={"Retry-After": str(retry_after_s)})
             case Unavailable() | JournalUnavailable() if not isinstance(error, HandlerFailed | RecoveryFailed):
                 return cls(503, "unavailable", _SEND_AGAIN, retryable=True)
+            case ActorFailed():
+                return cls(500, "internal-error", "The request has failed. It may have been executed in part.")
             case OutcomeUnknown():
                 advice = (
                     "Retry it with the same idempotency key."

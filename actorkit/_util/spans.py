@@ -32,6 +32,14 @@ class TransactionSpan(Protocol):
         ...
 
 
+class ActorSpan(Protocol):
+    """The span of one call of a sharded actor."""
+
+    def end(self, error: BaseException | None) -> None:
+        """Ends the span with the handler's exception, if any."""
+        ...
+
+
 class BatchSpans(Protocol):
     """The spans of the events in one batch of a projection."""
 
@@ -49,6 +57,10 @@ class Tracer(Protocol):
 
     def transaction(self, call: Any) -> TransactionSpan | None:
         """Starts the span of a transaction's ``Call``; ``None`` if it is not sampled."""
+        ...
+
+    def actor(self, call: Any) -> ActorSpan | None:
+        """Starts the span of a sharded actor's ``Call``, if it is sampled. Called with the handler's own variables."""
         ...
 
     def enter_workflow(self, trace: Any, is_replaying: Callable[[], bool]) -> None:

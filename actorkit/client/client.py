@@ -22,16 +22,17 @@ from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
+from actorkit.sharded.actor import ShardedActor
+from actorkit.sharded.declaration import addressable_type_of, sharded_type_of
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import Of, Options, atomically
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.output import Part
 
-A = TypeVar("A", bound="PersistentActor[Any, Any]")
+A = TypeVar("A", bound="PersistentActor[Any, Any] | ShardedActor")
 E = TypeVar("E", bound=Event)
 T = TypeVar("T")
 T1 = TypeVar("T1")
@@ -114,7 +115,8 @@ class Client:
         """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect.
 
         Args:
-            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
+            cls: An entity class, a subclass of `ShardedActor`, a function marked with `@workflow`, or a `@step` to run
+                as a background job.
             id: The id of the entity or run.
 
         Raises:
@@ -122,7 +124,7 @@ class Client:
         """
         if not isinstance(cls, type):
             return addressed(cls).reference(self._target, id)
-        declared = entity_type_of(cls)
+        declared = addressable_type_of(cls)
         self._target.classes[declared.name] = cls
         return EntityReference(self._target, PersistenceId.checked(declared.name, id), declared.handlers)
 
@@ -361,8 +363,12 @@ class _Target(Follower):
             region = self.system.region
             calls = call.args if call.handler.kind.is_transaction else (call,)
             for each in calls:
-                if each.pid.type in self.classes:
-                    region.register(self.classes[each.pid.type])
+                cls = self.classes.get(each.pid.type)
+                sharded = sharded_type_of(cls)
+                if sharded is not None:
+                    self.system.sharded.register(sharded)
+                elif cls is not None:
+                    region.register(cls)
         except BaseException:
             call.close()
             raise

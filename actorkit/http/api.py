@@ -36,6 +36,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
 from actorkit.readmodel.presence import Presence
+from actorkit.sharded.declaration import addressable_type_of
 from actorkit.workflow.declaration import Workflow
 from actorkit.write_tokens import writes
 
@@ -61,7 +62,7 @@ class Api:
 
     Args:
         system: The system that executes the calls. A `Client` serves everything but views and events.
-        entities: For each entity class, the commands, queries and published methods to expose.
+        entities: For each entity class or `ShardedActor`, the commands, queries and published methods to expose.
         events: For each entity class, the event classes that `GET /cart/{id}/events` streams.
         workflows: The workflows to expose, or a mapping from each to the classes of its exposed signals and requests.
         presences: The presences to expose, as views at `/presence/<name>`.
@@ -135,7 +136,7 @@ class Api:
 
     def _entity_routes(self, entities: Mapping[type[Any], Collection[Any]]) -> Iterator[Route]:
         for cls, members in entities.items():
-            entity_type = entity_type_of(cls)
+            addressable_type_of(cls)
             for member in members:
                 name = getattr(member, "__name__", "") or getattr(member, "name", "")
                 own = getattr(cls, name, None)
@@ -147,6 +148,7 @@ class Api:
                         f"them through their class, as in {{{cls.__name__}: [{cls.__name__}.{name or 'put'}]}}."
                     )
                 else:
+                    entity_type = entity_type_of(cls)
                     yield self._view_route(cls, entity_type.name, entity_type.published[name])
 
     def _view_route(self, target: Any, owner: str, source: Published[Any, Any] | Presence[Any]) -> Route:

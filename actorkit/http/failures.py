@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from actorkit.errors import ActorkitError, HandlerFailed, OutcomeUnknown, RecoveryFailed
+from actorkit.errors import ActorFailed, ActorkitError, HandlerFailed, OutcomeUnknown, RecoveryFailed
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
 
@@ -20,7 +20,7 @@ def problem_of(error: Exception, where: str, statuses: Mapping[str, int], *, wro
     match error:
         case Problem():
             pass
-        case HandlerFailed() | RecoveryFailed():
+        case ActorFailed() | HandlerFailed() | RecoveryFailed():
             log_failure(where, error)
         case OutcomeUnknown() if not wrote:
             return Problem(503, "unavailable", "The request was not answered in time.", retryable=True)

@@ -114,7 +114,7 @@ def _operation(route: Route, schemas: Schemas) -> Schema:
             schema["default"] = each.default
         form = {"content": {_JSON: {"schema": schema}}} if each.is_json else {"schema": schema}
         parameters.append({"in": "query", "name": name, "description": each.description} | form)
-    if route.writes:
+    if route.writes and not route.is_sharded:
         parameters.append(_KEY)
     if route.kind == "events":
         parameters.append(_LAST_ID)

@@ -16,8 +16,9 @@ from actorkit.http.inputs import Arguments, Body, Parameter
 from actorkit.http.keys import check_key, choose_key, scoped_key, unquoted
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
-from actorkit.persistence.declaration import entity_type_of
+from actorkit.problems import Problem
 from actorkit.serialization.checks import already_checked
+from actorkit.sharded.declaration import SHARDED_QUERY, addressable_type_of
 
 
 class Admitted(msgspec.Struct, frozen=True):
@@ -55,6 +56,8 @@ class Route(ABC):
     """A route with a body takes POST, and any other takes GET."""
     parameters: Mapping[str, Parameter] = {}
     has_id: ClassVar[bool] = True
+    is_sharded = False
+    """True if the route calls a sharded actor. Even its query may have effects, and it takes no idempotency key."""
 
     def __init__(self, target: Any, owner: str, name: str, doc: str | None) -> None:
         self.target = target
@@ -77,7 +80,7 @@ class Route(ABC):
 
     @cached_property
     def writes(self) -> bool:
-        return self.kind in ("command", "start", "signal", "request")
+        return self.is_sharded or self.kind in ("command", "start", "signal", "request")
 
     @abstractmethod
     async def perform(self, request: Admitted) -> tuple[int, Any]:
@@ -88,16 +91,22 @@ class HandlerRoute(Route):
     """``POST /cart/{id}/put``: a command or a query."""
 
     def __init__(self, cls: type[Any], name: str) -> None:
-        entity_type = entity_type_of(cls)
+        entity_type = addressable_type_of(cls)
         super().__init__(cls, entity_type.name, name, getattr(cls, name).__doc__)
         handler = entity_type.handlers[name]
         self._signature = handler.signature
-        self.kind = "command" if handler.kind.writes else "query"
+        self.is_sharded = handler.kind.is_sharded
+        self.kind = "command"
+        if not handler.kind.writes or handler.kind is SHARDED_QUERY:
+            self.kind = "query"
         self.returns = handler.signature.returns
         self.body = Arguments(handler.signature, self.where)
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         key = None
+        if self.is_sharded and "Idempotency-Key" in request.call.headers:
+            detail = f"{self.where} cannot recognize a repeated request. Send it without an Idempotency-Key."
+            raise Problem(400, "invalid-request", detail)
         if self.kind == "command":
             key = await request.key(self.owner)
 

@@ -35,8 +35,8 @@ PROTOCOL_VERSIONS: Final = (1, 5)
 Version 3 has the same messages as version 2. A node reports it in its member record to show that it can read gaps that
 are stored as bitmaps (``journal.engine.packed_gaps``). Version 4 adds fields to the read model's digests. A node
 reports it to show that it can continue a shard's document in a new tenure, can remove keys from it, places shards
-by partition, and knows the messages of presence. Version 5 adds the warm-up before a hand-off, and a call's time of
-sending.
+by partition, and knows the messages of presence. Version 5 adds the warm-up before a hand-off, a call's time of
+sending, and calls to sharded actors.
 """
 
 
@@ -75,6 +75,8 @@ class Since:
     """Nodes know the messages of a warm-up."""
     ORDER_BY_NODE: Final = 5
     """Nodes take a negative level in a transaction's hop for 0."""
+    SHARDED_ACTORS: Final = 5
+    """Nodes tell a call to a sharded actor from a call to an entity."""
 
 
 NONCE_BYTES: Final = 32

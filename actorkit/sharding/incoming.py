@@ -109,7 +109,15 @@ class Incoming:
         entity = region.memory.here.get(key)
         pid = PersistenceId(*key) if entity is None else entity.pid
         try:
-            handler = region.handler(message.entity_type, message.handler)
+            if message.callers is not None:
+                handler = region.actors.handler(message.entity_type, message.handler)
+            else:
+                handler = region.handler(message.entity_type, message.handler)
+                if handler.kind.is_sharded:
+                    raise ConfigurationError(
+                        f"{pid.type} is a ShardedActor there, and an entity in the caller's program. Give the two "
+                        "classes different names."
+                    )
             args = handler.signature.decode_sent(message.arguments, message.digest)
             if entity is None:
                 shard = region.shard_of(str(pid))
@@ -145,6 +153,8 @@ class Incoming:
         call.attempt = message.attempt
         call.fence = message.driver
         call.run_seed = message.run_seed
+        if message.callers:
+            call.callers = message.callers
         call.remote = sending = _Sending(self, sender, message.number, message.attempt, shard, message.tenure)
         self.taken[sender][message.number] = call
         call.age_s = message.age_s + waited_s

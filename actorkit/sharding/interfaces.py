@@ -14,7 +14,7 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -23,7 +23,7 @@ from actorkit.cluster.member import Status
 from actorkit.cluster.membership import facts_in, lease_in, present_members
 from actorkit.errors import CallMismatch, Rejected
 from actorkit.journal.protocols import Store
-from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.calls import Handler
 from actorkit.serialization.call_schemas import ValueSchema, conflicts
 from actorkit.serialization.rejections import declared_attributes, renamed_attribute
 
@@ -36,6 +36,13 @@ TWO_STEPS: Final = (
     "with a default, or a new method beside the old one, or both casters of an event. Then deploy one that reads only "
     "the new form; after that the old form can go. Or stop all nodes before you start this release."
 )
+
+
+class CalledType(Protocol):
+    """An entity type, or a type of sharded actors."""
+
+    name: str
+    by_stored_name: dict[str, Handler]
 
 
 class Interface(msgspec.Struct, frozen=True):
@@ -66,7 +73,7 @@ class Interface(msgspec.Struct, frozen=True):
                 yield code, why
 
 
-def interface_of(types: Iterable[EntityType | None]) -> Interface:
+def interface_of(types: Iterable[CalledType | None]) -> Interface:
     interface = Interface()
     for entity_type in sorted(filter(None, types), key=lambda each: each.name):
         for name, handler in entity_type.by_stored_name.items():
@@ -84,7 +91,7 @@ def _hash_of(interface: Interface) -> str:
     return blake2b(msgspec.msgpack.encode(interface), digest_size=8).hexdigest()
 
 
-def publish_interface(cluster: Cluster, types: Iterable[EntityType | None]) -> None:
+def publish_interface(cluster: Cluster, types: Iterable[CalledType | None]) -> None:
     """Describe this node's calls in its heartbeats, if it may own shards."""
     if not cluster.myself.owns:
         return
@@ -104,7 +111,7 @@ def publish_interface(cluster: Cluster, types: Iterable[EntityType | None]) -> N
     update()
 
 
-async def check_interfaces(store: Store, types: Iterable[EntityType | None], *, owns: bool) -> None:
+async def check_interfaces(store: Store, types: Iterable[CalledType | None], *, owns: bool) -> None:
     """Raise ``CallMismatch`` if a running shard owner declares incompatible calls.
 
     A killed node may still be listed. So an incompatible member counts only if it sends a heartbeat within its lease.

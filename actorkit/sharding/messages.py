@@ -82,6 +82,8 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """The time of sending, by the sender's event loop. It shows how long the call has waited; see ``transit.py``."""
     run_seed: int = 0
     """See ``Call.run_seed``."""
+    callers: tuple[tuple[str, bool], ...] | None = None
+    """``Call.callers`` for a call to a sharded actor, and ``None`` for a call to an entity."""
 
 
 class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-reply"):

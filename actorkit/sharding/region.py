@@ -88,11 +88,37 @@ class Views(Publisher, Protocol):
         ...
 
 
+class ActorHost(Protocol):
+    """The interface through which a region reaches the node's sharded actors."""
+
+    def has_type(self, name: str, /) -> bool:
+        """Return whether the program has a class of sharded actors with this name."""
+        ...
+
+    def handler(self, type_name: str, name: str, /) -> Handler:
+        """Return a handler by its stored name. Raises ``ConfigurationError`` if there is none."""
+        ...
+
+    def take(self, call: Call[Any], /) -> bool:
+        """See a call that has just begun. Return False if it must be routed."""
+        ...
+
+    def deliver(self, shard: Shard, call: Call[Any], /) -> None:
+        """Take a call that was routed to this node."""
+        ...
+
+    def drop(self, shard: Shard, /) -> list[Call[Any]]:
+        """Stop the shard's actors, and return their calls that have not run."""
+        ...
+
+
 class Region:
     """Takes the calls of one node, and runs the entities of the shards that it owns. Implements ``CallTarget``.
 
     Higher layers are built after the region, because they call it. They ``subscribe`` to its events before ``start``.
     """
+
+    actors: ActorHost
 
     def __init__(
         self,
@@ -252,6 +278,11 @@ class Region:
         if check_channel:
             self.services.channel_checks.append(check_channel)
 
+    def host_actors(self, actors: ActorHost) -> None:
+        """Give the calls of sharded actors to ``actors``. Call it before ``start``."""
+        self.actors = actors
+        self.router.deliver_to_actor = actors.deliver
+
     def provide(self, extension: object) -> None:
         """Make an object available to built-in entities, which get it by its class from ``services.provided``."""
         self.services.extensions[type(extension)] = extension
@@ -347,6 +378,10 @@ class Region:
             self.shedder.countdown -= 1
             if self.shedder.countdown <= 0 and self._may_wait(call) and self.shedder.holds_back(call):
                 return call.future
+        if kind.is_sharded:
+            if not self.actors.take(call):
+                self._route(call)
+            return call.future
         if kind.is_forwarded:
             self._holds.watch(call, within_s)
         entity = self.memory.here.get(call.pid)
@@ -499,6 +534,7 @@ class Region:
         self._promises.evicted(shard)
         self._holds.end_wind_down(shard.number)
         unanswered = [call for call in self.memory.drop(shard) if not call.has_ended]
+        unanswered += self.actors.drop(shard)
         for call in sorted([*unanswered, *self.routing.take_waiting(shard)], key=attrgetter("order")):
             if call.remote is not None:
                 call.remote.hand_back(call)
@@ -585,6 +621,12 @@ class Region:
             if name in types:
                 return self.register(types[name].cls)
         found = [declared for declared in _declared(PersistentActor) if declared.name == name]
+        if not found and self.actors.has_type(name):
+            raise ConfigurationError(
+                f"{name} is a ShardedActor in the program of node {self._node.name}. It stores nothing, and cannot "
+                "receive messages, reminders or posted commands. Send the command to an entity, or call the actor from "
+                "a @step."
+            )
         if len(found) != 1:
             what = "no entity class" if not found else f"{len(found)} entity classes"
             raise ConfigurationError(
@@ -593,10 +635,18 @@ class Region:
             )
         return self.register(found[0].cls)
 
+    def is_entity_type(self, name: str) -> bool:
+        """Return whether an entity class of the program has this stored name, or the journal has events of it."""
+        if name in self._types or any(name in types for types in self._lazy_types):
+            return True
+        return self.services.schemas.has_events(name) or any(each.name == name for each in _declared(PersistentActor))
+
     def handler(self, entity_type: str, name: str) -> Handler:
-        """Return an entity type's handler by its stored name. Raises ``ConfigurationError`` if there is none."""
+        """Return a handler of an entity or a sharded actor by its stored name. Raises ``ConfigurationError``."""
         if not name:
             return DELIVERY
+        if entity_type not in self._types and self.actors.has_type(entity_type):
+            return self.actors.handler(entity_type, name)
         handlers = (self._types.get(entity_type) or self.known(entity_type)).by_stored_name
         if name not in handlers:
             if name in HOPS:
@@ -630,14 +680,15 @@ def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | No
 
     If several classes share a name, the one in ``registered`` wins. If none of them is registered, the name maps to
     ``None``. Raises ``DeclarationError`` if a registered class is not a concrete entity class, or if two registered
-    classes share a name.
+    classes share a name. Classes of sharded actors are skipped.
     """
     types: dict[str, EntityType | None] = {}
     for entity_type in _declared(PersistentActor):
         types[entity_type.name] = None if entity_type.name in types else entity_type
     chosen: dict[str, EntityType] = {}
     for cls in registered:
-        _enter(chosen, entity_type_of(cls))
+        if getattr(cls, "__sharded_type__", None) is None:
+            _enter(chosen, entity_type_of(cls))
     return types | chosen
 
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any
 
 from actorkit.cluster.cluster import Cluster
-from actorkit.errors import CallError, Unavailable, WireError
+from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
 from actorkit.persistence.failures import unreadable_reply
 from actorkit.persistence.fencing import FENCED_OFF, FenceChecks
@@ -26,6 +27,9 @@ class Router:
 
     Call ``carry_out`` after each change to ``routing``, so that its decisions take effect.
     """
+
+    deliver_to_actor: Callable[[Shard, Call[Any]], None]
+    """Passes a call to a sharded actor on this node."""
 
     def __init__(
         self,
@@ -54,6 +58,8 @@ class Router:
         self._timer: asyncio.TimerHandle | None = None
         self._reported: dict[str, dict[int, int]] = {}
         """The shards and tenures in each member's last heartbeat, by the member's address."""
+        self._without_actors: set[str] = set()
+        """The addresses of the members whose release has no sharded actors."""
         self.sent = 0
         """The number of calls sent to other nodes, including resent ones."""
         remoting.register(RemoteReply, self._answered)
@@ -76,6 +82,13 @@ class Router:
     def _members_changed(self) -> None:
         members = self._cluster.members
         owned = self._cluster.owned
+        self._without_actors = set()
+        # A restarted node may be listed twice for a while. Its newer record comes last.
+        for member in sorted(members, key=attrgetter("number")):
+            if member.protocol < Since.SHARDED_ACTORS:
+                self._without_actors.add(member.address)
+            else:
+                self._without_actors.discard(member.address)
         # Until the store has answered, the other members are unknown, so assume that there are owners.
         has_owners = not self._cluster.valid() or any(member.owns for member in members)
         self._routing.members({member.address for member in members}, has_owners=has_owners)
@@ -120,6 +133,8 @@ class Router:
             for effect in routing.poll():
                 if isinstance(effect, Shed):
                     effect.call.fail(effect.error)
+                elif effect.node is None and effect.call.handler.kind.is_sharded:
+                    self.deliver_to_actor(effect.shard, effect.call)
                 elif effect.node is None:
                     self._deliver(effect.shard, effect.call)
                 else:
@@ -138,6 +153,9 @@ class Router:
         if call.handler.kind.is_forwarded:
             # Its sender holds an entity, and must learn that it expired unexecuted before it expires here.
             remaining_s -= EXPIRY_MARGIN_S
+        if call.handler.kind.is_sharded and node in self._without_actors:
+            why = f"its owner, the node at {node}, runs a release of actorkit without ShardedActor. Upgrade that node"
+            return Unavailable(str(call.pid), why)
         if call.fence is not None and not self._fences.holds(call):
             return Unavailable(str(call.pid), FENCED_OFF)
         if remaining_s <= 0:
@@ -157,6 +175,9 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
     signature = call.handler.signature
     args = call.args
     entity_type, entity_id = call.pid
+    callers = None
+    if call.handler.kind.is_sharded:
+        callers = call.callers
     return RemoteCall(
         dispatch.number,
         dispatch.shard.number,
@@ -176,16 +197,21 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
         stamp,
         now_s,
         call.run_seed,
+        callers,
     )
 
 
 def _end(call: Call[Any], message: RemoteReply) -> None:
     if message.failure is not None:
-        call.fail(message.failure.error(str(call.pid)))
+        error = message.failure.error(str(call.pid))
+        if call.handler.kind.is_sharded and message.failure.details and isinstance(error, Unavailable):
+            # This release cannot read the rejection. An entity would have discarded its events, but an actor has run.
+            error = OutcomeUnknown(str(call.pid), error.why)
+        call.fail(error)
         return
     try:
         reply = call.handler.signature.reply.decode(message.reply)
-    except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-        call.fail(unreadable_reply(str(call.pid), call.handler.name, error, writes=call.handler.kind.writes))
+    except Exception as failure:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+        call.fail(unreadable_reply(str(call.pid), call.handler.name, failure, writes=call.handler.kind.writes))
     else:
         call.reply(reply)

@@ -16,7 +16,8 @@ during that wait either.
 **At most once.** A call may already have run if its connection was lost, or if it was returned with the mark ``acted``.
 It is sent again as a further attempt, which makes the owner deduplicate it by its command id. (Queries are simply sent
 again.) Each transmission has its own number, and only an answer with the current number ends the call: the effects of
-an earlier transmission may have been discarded, and the current one may still run.
+an earlier transmission may have been discarded, and the current one may still run. A call to a sharded actor cannot be
+deduplicated, so it ends with ``OutcomeUnknown`` instead.
 
 Nodes are identified by their remoting addresses. Remoting keeps the messages between two nodes in order, and reports a
 lost connection before it delivers anything from a later one. This module does no I/O. After every input, ``Router``
@@ -34,7 +35,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit._util.clock import Randomness
-from actorkit.errors import CallError, Overloaded, Unavailable
+from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -135,6 +136,11 @@ class Routing:
             what = "the queue of calls that wait for shards or other nodes"
             full = Overloaded(what, limit=settings.calls_max, setting="ShardingSettings.calls_max")
             self.effects.append(Shed(call, full))
+        elif 2 * (self.waiting + self.out) >= settings.calls_max and call.handler.kind.is_sharded:
+            # Calls to stuck actors must leave room for the calls to entities.
+            what = "the sharded actors' half of the queue of calls that wait for shards or other nodes"
+            full = Overloaded(what, limit=settings.calls_max // 2, setting="ShardingSettings.calls_max")
+            self.effects.append(Shed(call, full))
         elif not shard.waiting and (node := self.owner(shard)) is not None and _may_follow(shard, node):
             self._dispatch(call, shard, node)
         else:
@@ -206,7 +212,10 @@ class Routing:
                 back.append(removed)
         for sent in back:
             sent.shard.out_to = None
-            if sent.call.queue_again(executed_perhaps=sent.number in acted):
+            if sent.call.handler.kind.is_sharded and sent.number in acted:
+                why = f"the connection to its owner, the node at {node}, was lost after the call was sent"
+                self.effects.append(Shed(sent.call, OutcomeUnknown(str(sent.call.pid), why)))
+            elif sent.call.queue_again(executed_perhaps=sent.number in acted):
                 self._wait(sent.shard, [sent.call])
         return back
 

@@ -1,0 +1,166 @@
+"""What belongs to one instance of a sharded actor. A task that the instance leaves behind cannot reach its successor."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal, Protocol, TypeAlias
+
+from actorkit.actor.timers import Timers
+from actorkit.errors import ConfigurationError
+from actorkit.ids import PersistenceId
+from actorkit.persistence.commands import Method
+
+StopReason: TypeAlias = Literal["idle", "requested", "failed", "moved", "node-stopping", "lease-lost", "crowded"]
+
+
+class Home(Protocol):
+    """The part of a ``Cell`` that an instance uses."""
+
+    pid: PersistenceId
+
+    @property
+    def services(self) -> Any:
+        """The node's ``EntityServices``, which have its system and its clock."""
+        ...
+
+    def new_timers(self) -> Timers:
+        """Return timers that put their messages into the mailbox."""
+        ...
+
+    def wake(self) -> None:
+        """Let the cell look for its next work."""
+        ...
+
+
+class ShardedTimers:
+    """The named timers of one instance, available as `self.timers`. They end with the instance.
+
+    A timer's function runs between calls, never beside one. If it raises, the actor has failed, as after a handler.
+    """
+
+    __slots__ = ("_keeping", "_timers")
+
+    def __init__(self, timers: Timers) -> None:
+        self._timers = timers
+        self._keeping: set[str] = set()
+
+    def once(self, name: str, delay_s: float, function: Callable[[], object], *, keep_alive: bool = False) -> None:
+        """Runs a function after a delay.
+
+        Args:
+            name: The timer's name. An existing timer of that name is replaced.
+            delay_s: The delay in seconds.
+            function: A plain or async function without arguments, such as a method that is not a command or query.
+            keep_alive: Whether the timer keeps the actor from being stopped as idle.
+
+        Raises:
+            Overloaded: The actor has `ActorSettings.timers_max` timers.
+            TypeError: `function` is a command, a query or not a function.
+            ValueError: The delay is negative.
+        """
+        _check(name, function)
+        self._timers.once(name, delay_s, function)
+        self._note(name, keep_alive)
+
+    def every(self, name: str, interval_s: float, function: Callable[[], object], *, keep_alive: bool = False) -> None:
+        """Runs a function at a fixed rate, starting after one interval. A tick is skipped while the last one waits.
+
+        Args:
+            name: The timer's name. An existing timer of that name is replaced.
+            interval_s: The interval in seconds.
+            function: As for `once`.
+            keep_alive: Whether the timer keeps the actor from being stopped as idle.
+
+        Raises:
+            Overloaded: The actor has `ActorSettings.timers_max` timers.
+            TypeError: `function` is a command, a query or not a function.
+            ValueError: The interval is not positive.
+        """
+        _check(name, function)
+        self._timers.every(name, interval_s, function)
+        self._note(name, keep_alive)
+
+    def cancel(self, name: str) -> None:
+        """Cancels the timer called `name`, if there is one."""
+        self._timers.cancel(name)
+
+    def is_active(self, name: str) -> bool:
+        """Returns whether the timer called `name` may still run its function."""
+        return self._timers.is_active(name)
+
+    def _note(self, name: str, keep_alive: bool) -> None:
+        self._keeping = set(filter(self._timers.is_active, self._keeping))
+        if keep_alive:
+            self._keeping.add(name)
+        else:
+            self._keeping.discard(name)
+
+    @property
+    def keep_alive(self) -> bool:
+        """Whether a timer keeps the actor from being stopped as idle."""
+        return any(map(self._timers.is_active, self._keeping))
+
+    def close(self) -> None:
+        """Cancels all timers and ignores new ones. For actorkit's own use."""
+        self._timers.close()
+
+
+def _check(name: str, function: object) -> None:
+    if isinstance(function, Method):
+        raise TypeError(f"The timer {name!r} was given {function!r}. Give it a method without @command or @query.")
+    if not callable(function):
+        raise TypeError(
+            f"The timer {name!r} was given a {type(function).__name__}. Pass the method itself, as in self.tick, and "
+            "use functools.partial for arguments."
+        )
+
+
+class Activation:
+    """The state of one instance, apart from the user's own."""
+
+    __slots__ = ("_fence", "_has_ended", "_timers", "actor", "home", "stop_reason")
+
+    def __init__(self, home: Home, fence: int | None) -> None:
+        self.home = home
+        self.actor: Any = None
+        self.stop_reason: StopReason | None = None
+        """Set once the instance is to handle no further call."""
+        self._fence = fence
+        self._timers: ShardedTimers | None = None
+        self._has_ended = False
+
+    @property
+    def fence(self) -> int:
+        if self._fence is None:
+            raise ConfigurationError("This journal has no fencing tokens. Add the part Fences to it.")
+        return self._fence
+
+    @property
+    def shown_fence(self) -> int:
+        return self._fence or 0
+
+    @property
+    def timers(self) -> ShardedTimers:
+        if self._timers is None:
+            self._timers = ShardedTimers(self.home.new_timers())
+            if self._has_ended:
+                self._timers.close()
+        return self._timers
+
+    @property
+    def is_kept_alive(self) -> bool:
+        return self._timers is not None and self._timers.keep_alive
+
+    def stop(self, reason: StopReason) -> None:
+        """Stop after the running turn. The first reason counts, unless a later one makes the state less trustworthy."""
+        if self._has_ended:
+            return
+        if self.stop_reason != "lease-lost" and (self.stop_reason is None or reason in ("failed", "lease-lost")):
+            self.stop_reason = reason
+        self.home.wake()
+
+    def end(self) -> None:
+        """End the timers, before ``stopped`` runs."""
+        self._has_ended = True
+        if self._timers is not None:
+            self._timers.close()

@@ -1,0 +1,609 @@
+"""The mailbox of one id, and the life of its instances. A cell has a task only while it has work.
+
+``_next`` decides everything that the cell does. Whatever changes its answer calls ``wake``. A cell outlives its instance
+while calls wait, so on one node an instance never starts before its predecessor has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from actorkit import logs
+from actorkit._util.clock import Randomness
+from actorkit._util.spans import tracing
+from actorkit.actor.settings import ActorSettings
+from actorkit.actor.supervision import Directive, RestartHistory, Ruling, supervise
+from actorkit.actor.timers import Timer, Timers
+from actorkit.call_context import ambient
+from actorkit.errors import ActorFailed, CallError, OutcomeUnknown, Overloaded, Rejected, Unavailable
+from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.persistence.calls import Call
+from actorkit.persistence.failures import failure_of
+from actorkit.persistence.services import EntityServices
+from actorkit.sharded.activation import Activation, StopReason
+from actorkit.sharded.counts import Counts
+from actorkit.sharded.declaration import ShardedType
+from actorkit.sharded.fences import FenceSource
+from actorkit.sharded.settings import ShardedSettings
+from actorkit.sharded.turn import Turn
+from actorkit.sharding.shard import Shard
+
+_log = logs.get_logger("actorkit.sharded")
+_CANCEL_GRACE_S: Final = 0.5
+"""The time that cancelled code has to end, before its coroutine is closed."""
+_NO_RESTARTS: Final = RestartHistory()
+_STARTED: Final = "started()"
+_STOPPED: Final = "stopped()"
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Surroundings:
+    """What all cells of one node share."""
+
+    loop: asyncio.AbstractEventLoop
+    services: EntityServices
+    settings: ShardedSettings
+    actors: ActorSettings
+    randomness: Randomness
+    fences: FenceSource
+    variables: Context
+    """The context variables of the node's start. No caller's variables reach an actor."""
+    has_lease: Callable[[], bool]
+    watch: Callable[[], None]
+    """Asks the host to call ``check`` on the busy cells from now on."""
+    forget: Callable[[Cell], None]
+    """Removes a cell that has no instance and no work."""
+    busy: dict[Cell, None] = field(default_factory=dict["Cell", None])
+    """The cells that have a task."""
+    lacking_lease: dict[Cell, None] = field(default_factory=dict["Cell", None])
+    """The cells whose next instance waits for the node's lease."""
+
+
+class Cell:
+    """One id of a sharded class on this node."""
+
+    __slots__ = (
+        *("_back_off", "_grant", "_history", "_idle_timer", "_must_restart", "_purged_s", "_variables", "activation"),
+        *("around", "counts", "mailbox", "passing", "paused", "pid", "shard", "task", "turn", "type", "used_s"),
+    )
+
+    def __init__(
+        self, around: Surroundings, declared: ShardedType, counts: Counts, pid: PersistenceId, shard: Shard
+    ) -> None:
+        self.around = around
+        self.type = declared
+        self.counts = counts
+        self.pid = pid
+        self.shard = shard
+        self.activation: Activation | None = None
+        self.turn: Turn | None = None
+        self.task: asyncio.Task[None] | None = None
+        self.mailbox: deque[Call[Any] | Timer] | None = None
+        """``None`` while the cell is idle, because an empty deque takes 600 bytes."""
+        self.paused: StopReason | None = None
+        """Set while the shard is about to move. The instance is stopped, and calls wait for the next owner."""
+        self.passing: deque[Call[Any]] | None = None
+        """The calls that run although the cell is paused; see ``moves``."""
+        self.used_s = around.loop.time()
+        self._variables = around.variables.copy()
+        self._variables.run(logs.current.set, {"actor": str(pid)})
+        self._grant: asyncio.Future[int | None] | None = None
+        self._history = _NO_RESTARTS
+        self._must_restart = False
+        self._back_off: asyncio.TimerHandle | None = None
+        self._purged_s = 0.0
+        self._idle_timer = around.loop.call_later(declared.idle_s, self._check_idle, context=around.variables)
+
+    @property
+    def services(self) -> EntityServices:
+        return self.around.services
+
+    @property
+    def is_quiet(self) -> bool:
+        """True if no code of the user's runs here, or will run while the cell is paused."""
+        return self.activation is None and not self.passing
+
+    @property
+    def is_idle(self) -> bool:
+        """True if the instance could be stopped without delaying anything."""
+        activation = self.activation
+        return self.task is None and activation is not None and not activation.is_kept_alive
+
+    def waiting_calls(self) -> list[Call[Any]]:
+        items = (*(self.passing or ()), *(self.mailbox or ()))
+        return [item for item in items if not isinstance(item, Timer) and item.progress == "queued"]
+
+    # -------------------------------------------------------------------------------------------------------- mailbox
+
+    def put(self, call: Call[Any]) -> None:
+        """Queue a call, or fail it if the mailbox is full."""
+        limit = self.around.settings.mailbox_max
+        if self.mailbox is None:
+            self.mailbox = deque()
+        elif len(self.mailbox) >= limit and self._purge() >= limit:
+            self.counts.refused += 1
+            call.fail(Overloaded(f"the mailbox of {self.pid}", limit=limit, setting="ShardedSettings.mailbox_max"))
+            return
+        self.mailbox.append(call)
+        self.wake()
+
+    def _purge(self) -> int:
+        """Drop the calls that have expired, at most ten times a second. Return the length of the mailbox."""
+        assert self.mailbox is not None
+        now_s = self.around.loop.time()
+        if now_s >= self._purged_s + 0.1:
+            self._purged_s = now_s
+            self.mailbox = deque(item for item in self.mailbox if isinstance(item, Timer) or item.progress == "queued")
+        return len(self.mailbox)
+
+    def take_calls(self) -> list[Call[Any]]:
+        """Remove and return the waiting calls, none of which has run."""
+        calls = self.waiting_calls()
+        self.passing = None
+        self.mailbox = deque(item for item in self.mailbox or () if isinstance(item, Timer))
+        return calls
+
+    def let_nested_calls_pass(self) -> None:
+        """Run the waiting calls of other actors' turns although the cell is paused."""
+        if not self.mailbox:
+            return
+        others: deque[Call[Any] | Timer] = deque()
+        for item in self.mailbox:
+            if isinstance(item, Timer) or not item.callers:
+                others.append(item)
+            elif self.passing is None:
+                self.passing = deque([item])
+            else:
+                self.passing.append(item)
+        self.mailbox = others
+        if self.passing:
+            self.wake()
+
+    def hold_all_calls(self) -> None:
+        """Undo ``let_nested_calls_pass`` for the calls that have not begun."""
+        if self.passing:
+            self.mailbox = deque([*self.passing, *(self.mailbox or ())])
+            self.passing = None
+            self.wake()
+
+    def new_timers(self) -> Timers:
+        around = self.around
+        return Timers(around.loop, around.actors.timers_max, str(self.pid), self._put_timer, self._withdraw)
+
+    def _put_timer(self, timer: Timer) -> None:
+        if self.mailbox is None:
+            self.mailbox = deque()
+        self.mailbox.append(timer)
+        self.wake()
+
+    def _withdraw(self, timer: Timer) -> None:
+        self.mailbox = deque(item for item in self.mailbox or () if item is not timer)
+
+    # -------------------------------------------------------------------------------------------------------- running
+
+    def run_at_once(self, call: Call[Any]) -> bool:
+        """Run a handler that is not ``async`` without a task, if nothing comes before it. Return False otherwise."""
+        activation = self.activation
+        if self.task is not None or self.turn is not None or self.mailbox or self.paused or activation is None:
+            return False
+        if activation.stop_reason or not self.around.has_lease():
+            return False
+        turn = self._turn_for(call, activation)
+        if turn is not None and not self._begin(turn):
+            self._start_task(turn)
+        return True
+
+    def wake(self, _: object = None) -> None:
+        if self.task is None:
+            self._start_task(None)
+
+    def _start_task(self, begun: Turn | None) -> None:
+        around = self.around
+        if self.task is not None:
+            # A handler that ran at once has woken the cell, and then has returned a coroutine.
+            self.task.cancel()
+        # Not loop.create_task, whose factory may start the task eagerly, inside the router.
+        self.task = asyncio.Task(self._work(begun), loop=around.loop, name="actorkit.sharded", context=around.variables)
+        if not around.busy:
+            around.watch()
+        around.busy[self] = None
+
+    async def _work(self, turn: Turn | None) -> None:
+        task = self.task
+        assert task is not None
+        is_begun = turn is not None
+        has_more = True
+        for _ in range(self.around.actors.turn_messages):
+            turn = self.turn or self._next()
+            if turn is None:
+                has_more = False
+                break
+            turn.task = task
+            if is_begun or not self._begin(turn):
+                is_begun = False
+                try:
+                    result = await turn.finish()
+                except GeneratorExit:
+                    raise
+                except BaseException as error:  # noqa: BLE001 - supervision is for whatever the user's code raises
+                    self._end(turn, None, error)
+                else:
+                    if self.task is not task:
+                        # The turn was abandoned, and another task has taken over.
+                        return
+                    self._end(turn, result, None)
+            if task.cancelling():
+                # The next turn needs a task that was never cancelled, or `asyncio.timeout` would misbehave in it.
+                break
+        self._release_task()
+        if has_more:
+            self.wake()
+        else:
+            self._rest()
+
+    def _release_task(self) -> None:
+        self.task = None
+        del self.around.busy[self]
+
+    def _rest(self) -> None:
+        if self.mailbox:
+            return
+        self.mailbox = None
+        if self.activation is None and self._back_off is None and not self._must_restart and not self.passing:
+            self.close()
+
+    def close(self) -> None:
+        """Remove a cell that has no instance."""
+        self._idle_timer.cancel()
+        self._give_up_starting()
+        self.around.lacking_lease.pop(self, None)
+        self.around.forget(self)
+
+    def _begin(self, turn: Turn) -> bool:
+        """Call the turn's function. Return False if its result has yet to be awaited."""
+        try:
+            result = turn.context.run(turn.function, *turn.args)
+        except BaseException as error:  # noqa: BLE001 - as above
+            self._end(turn, None, error)
+            return True
+        if hasattr(type(result), "__await__"):
+            turn.keep(result)
+            return False
+        self._end(turn, result, None)
+        return True
+
+    def _next(self) -> Turn | None:
+        """Return the next turn, or ``None`` if the cell has to wait."""
+        while True:
+            activation = self.activation
+            if activation is None:
+                return self._starting_turn()
+            if not self.around.has_lease():
+                activation.stop("lease-lost")
+            elif self.paused and not self.passing:
+                activation.stop(self.paused)
+            if activation.stop_reason:
+                activation.end()
+                limit_s = self.around.loop.time() + self.around.settings.stop_timeout_s
+                self.turn = Turn(self.pid, _STOPPED, _stop, (activation,), self._variables, limit_s)
+                return self.turn
+            queue = self.passing or self.mailbox
+            if not queue:
+                return None
+            item = queue.popleft()
+            if isinstance(item, Timer):
+                return self._new_turn(f"the timer {item.name!r}", item.taken(), (), self.around.loop.time())
+            turn = self._turn_for(item, activation)
+            if turn is not None:
+                return turn
+
+    def _new_turn(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], now_s: float) -> Turn:
+        settings = self.around.settings
+        turn = Turn(self.pid, name, function, args, self._variables, now_s + settings.handler_limit_s)
+        if self.paused:
+            turn.is_late = True
+            turn.limit_s = now_s + settings.drain_timeout_s
+        self.turn = turn
+        return turn
+
+    def _turn_for(self, call: Call[Any], activation: Activation) -> Turn | None:
+        if call.progress != "queued":
+            return None
+        now_s = self.around.loop.time()
+        if now_s >= call.deadline:
+            call.expire()
+            return None
+        call.progress = "running"
+        self.counts.calls += 1
+        turn = self._new_turn(call.handler.name, call.handler.invoke, (activation.actor, *call.args), now_s)
+        turn.call = call
+        if call.deadline > turn.limit_s and not self.paused:
+            turn.limit_s = call.deadline
+        if call.trace is not NO_TRACE:
+            turn.context.run(ambient.set, call.trace)
+        if tracing.tracer is not None:
+            turn.span = turn.context.run(tracing.tracer.actor, call)
+        return turn
+
+    def _starting_turn(self) -> Turn | None:
+        around = self.around
+        if self.paused:
+            is_wanted = _has_call(self.passing)
+        else:
+            is_wanted = self._must_restart or _has_call(self.passing) or _has_call(self.mailbox)
+        if not is_wanted or self._back_off is not None:
+            return None
+        if not around.has_lease():
+            around.lacking_lease[self] = None
+            return None
+        if self._grant is None:
+            self._grant = around.fences.take(self.pid)
+            if not self._grant.done():
+                self._grant.add_done_callback(self.wake, context=around.variables)
+        if not self._grant.done():
+            return None
+        self.activation = Activation(self, self._grant.result())
+        self._grant = None
+        self.counts.starts += 1
+        self.counts.active += 1
+        return self._new_turn(_STARTED, _start, (self.type.cls, self.activation), around.loop.time())
+
+    def _give_up_starting(self) -> None:
+        self._must_restart = False
+        if self._grant is not None:
+            self._grant.remove_done_callback(self.wake)
+            self._grant = None
+        if self._back_off is not None:
+            self._back_off.cancel()
+            self._back_off = None
+
+    # ----------------------------------------------------------------------------------------------- the end of a turn
+
+    def _end(self, turn: Turn, result: object, error: BaseException | None) -> None:
+        activation = self.activation
+        assert activation is not None
+        call = turn.call
+        self.turn = None
+        turn.end()
+        if call is not None:
+            self.used_s = self.around.loop.time()
+            error = self._answer(turn, call, result, error)
+        if error is not None:
+            self._failed(turn, activation, error)
+        if turn.name is _STARTED and error is None:
+            self._must_restart = False
+        elif turn.name is _STARTED or turn.name is _STOPPED:
+            # After a failed start `stopped` is skipped. It might save a state that was never loaded.
+            activation.end()
+            reason = activation.stop_reason or "failed"
+            self.counts.stops[reason] = self.counts.stops.get(reason, 0) + 1
+            self.counts.active -= 1
+            self.activation = None
+
+    def _answer(self, turn: Turn, call: Call[Any], result: object, error: BaseException | None) -> BaseException | None:
+        """End the call. Return the exception that supervision must decide on, if there is one."""
+        what = "raised"
+        ending = error
+        try:
+            if error is None:
+                what = "returned a reply that cannot be sent:"
+                # The copy keeps a local caller from sharing the actor's state, and a reply from changing before it leaves.
+                call.reply(call.handler.signature.reply.store(result, "reply", False)[1])
+            elif isinstance(error, Rejected):
+                what = "raised a rejection that cannot be sent:"
+                call.fail(_copy_of(error, str(self.pid)))
+                error = None
+        except Exception as unsendable:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+            error = unsendable
+            ending = unsendable
+        if turn.span is not None:
+            turn.span.end(ending)
+        if error is None:
+            return None
+        failure: CallError
+        if turn.interruption:
+            failure = OutcomeUnknown(str(self.pid), f"{turn.name} was cancelled, because {turn.interruption}")
+        else:
+            # Even an `Unavailable` from an inner call must not reach the caller, who would take this call for unexecuted.
+            failure = ActorFailed(str(self.pid), f"{turn.name} {what} {_described(error)}")
+        failure.__cause__ = error
+        call.fail(failure)
+        return error
+
+    def _failed(self, turn: Turn, activation: Activation, error: BaseException) -> None:
+        """Apply the class's strategy to an exception of the user's code."""
+        around = self.around
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            # Raise it from a callback, so that it leaves the loop while the actor can still be stopped.
+            around.loop.call_soon(_leave, error)
+        if turn.interruption and (activation.stop_reason or self.paused):
+            # The instance has to go anyway, and `interrupt` has logged that. A start's calls go to the next instance.
+            activation.stop(self.paused or "failed")
+            return
+        self.counts.failures += 1
+        if turn.name is _STOPPED:
+            _log.error("sharded.failed", actor=str(self.pid), handler=turn.name, exc_info=error)
+            return
+        ruling = self._ruling(_as_exception(turn, error))
+        self._history = ruling.history
+        directive = ruling.directive
+        _log.error("sharded.failed", actor=str(self.pid), handler=turn.name, directive=directive.value, exc_info=error)
+        if turn.name is _STARTED:
+            why = f"{_STARTED} raised {_described(_as_exception(turn, error))}"
+            for call in self.take_calls():
+                failure = Unavailable(str(self.pid), why)
+                failure.__cause__ = error
+                call.fail(failure)
+        elif directive is Directive.RESUME:
+            return
+        else:
+            self._must_restart = activation.stop_reason is None and not self.paused
+        activation.stop("failed")
+        if directive is Directive.RESTART:
+            self._back_off = around.loop.call_later(ruling.delay_s, self._end_back_off, context=around.variables)
+        else:
+            self._must_restart = False
+
+    def _ruling(self, error: Exception) -> Ruling:
+        around = self.around
+        strategy = self.type.cls.supervision
+        try:
+            ruling = supervise(strategy, self._history, error, around.loop.time(), around.randomness.uniform())
+            return ruling._replace(directive=Directive(ruling.directive))
+        except Exception as broken:  # noqa: BLE001 - the decider is the user's code too
+            _log.error("sharded.failed", actor=str(self.pid), handler="the decider", exc_info=broken)
+            return Ruling(Directive.STOP, 0.0, self._history)
+
+    def _end_back_off(self) -> None:
+        self._back_off = None
+        self.wake()
+
+    # ------------------------------------------------------------------------------------------------------- stopping
+
+    def pause(self, reason: StopReason) -> None:
+        """Stop the instance after its running turn, and keep the other calls waiting."""
+        self.paused = reason
+        self._must_restart = False
+        turn = self.turn
+        if turn is not None and turn.name is not _STOPPED:
+            turn.limit_s = min(turn.limit_s, self.around.loop.time() + self.around.settings.drain_timeout_s)
+        self.wake()
+
+    def resume(self) -> None:
+        self.paused = None
+        self.wake()
+
+    def lose(self) -> None:
+        """Stop the instance at once, because another node may own the shard."""
+        self._give_up_starting()
+        if self.activation is not None:
+            self.activation.stop("lease-lost")
+        if self.turn is not None and self.turn.name is not _STOPPED and not self.turn.interruption:
+            self._interrupt(self.turn, "its node has lost the lease of its shard")
+        self.wake()
+
+    def check(self, now_s: float) -> None:
+        """Cancel a turn that is over its limit, and abandon one that outlives its cancellation."""
+        turn = self.turn
+        assert self.task is not None
+        if self.task.done():
+            # Somebody else has cancelled the task before its first step.
+            self._abandon()
+        elif turn is None or now_s < turn.limit_s:
+            pass
+        elif turn.interruption:
+            _log.error("sharded.not_cancelled", actor=str(self.pid), handler=turn.name, waited_s=_CANCEL_GRACE_S)
+            self._abandon()
+        elif turn.name is _STOPPED:
+            self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
+        elif self.paused:
+            self._interrupt(turn, "its shard had to move, and it exceeded ShardedSettings.drain_timeout_s")
+        else:
+            self._interrupt(turn, "it exceeded ShardedSettings.handler_limit_s")
+
+    def _interrupt(self, turn: Turn, why: str) -> None:
+        _log.warning("sharded.cancelled", actor=str(self.pid), handler=turn.name, why=why)
+        turn.interruption = why
+        turn.limit_s = self.around.loop.time() + _CANCEL_GRACE_S
+        if self.task is not None:
+            self.task.cancel()
+
+    def _abandon(self) -> None:
+        """Go on in a new task. The old one may wait for a child task that ignores every cancellation."""
+        assert self.task is not None
+        self.task.cancel()
+        if self.turn is not None:
+            self.turn.abandon()
+            self._end(self.turn, None, asyncio.CancelledError())
+        self._release_task()
+        self.wake()
+
+    def _check_idle(self) -> None:
+        around = self.around
+        now_s = around.loop.time()
+        idle_s = self.type.idle_s
+        due_s = self.used_s + idle_s
+        activation = self.activation
+        if due_s <= now_s:
+            due_s = now_s + idle_s
+            is_in_call = self.turn is not None and self.turn.call is not None
+            if activation is None:
+                # Nobody needs an actor whose restarts keep failing.
+                self._must_restart = False
+                self.wake()
+            elif not (activation.is_kept_alive or is_in_call or self.waiting_calls()):
+                # A timer's function may be running. Ticks that follow each other closely must not keep the actor.
+                activation.stop("idle")
+        self._idle_timer = around.loop.call_at(due_s, self._check_idle, context=around.variables)
+
+    def describe_wait(self) -> str:
+        """Return a sentence for the error of a call whose deadline has passed."""
+        turn = self.turn
+        if turn is not None:
+            sentence = f"The actor was running {turn.name}"
+            others = sorted({str(each.pid) for each in turn.open_calls()})
+            if others:
+                sentence += f", which waited for {', '.join(others[:5])}"
+            return sentence
+        if not self.around.has_lease():
+            return "The actor's node had no lease"
+        if self.paused:
+            return "The actor's shard was about to move"
+        if self._back_off is not None:
+            return "The actor had failed, and was waiting for its restart"
+        if self._grant is not None:
+            return f"The actor was waiting for its fencing token: {self.around.fences.problem or 'the journal is slow'}"
+        return "The actor's node was busy"
+
+
+def _has_call(queue: deque[Any] | None) -> bool:
+    """Drop the expired calls at the front of a queue that holds no timers, and return whether a call is left."""
+    while queue and queue[0].progress != "queued":
+        queue.popleft()
+    return bool(queue)
+
+
+def _start(cls: type[Any], activation: Activation) -> object:
+    # The instance is bound first, so that its constructor can use `entity_id`.
+    actor = object.__new__(cls)
+    object.__setattr__(actor, "__activation__", activation)
+    activation.actor = actor
+    actor.__init__()
+    return actor.started()
+
+
+def _stop(activation: Activation) -> object:
+    return activation.actor.stopped()
+
+
+def _copy_of(rejection: Rejected, target: str) -> CallError:
+    """Return the rejection as a caller on another node gets it. Raises ``TypeError`` if it cannot be sent."""
+    copy = failure_of(rejection, target).error(target)
+    if not isinstance(copy, Rejected):
+        raise TypeError(getattr(copy, "why", copy))
+    return copy
+
+
+def _as_exception(turn: Turn, error: BaseException) -> Exception:
+    """Return an exception that a decider accepts."""
+    if turn.interruption:
+        return TimeoutError(f"{turn.name} was cancelled, because {turn.interruption}.")
+    if isinstance(error, Exception):
+        return error
+    return RuntimeError(f"{turn.name} raised {type(error).__name__}.")
+
+
+def _described(error: BaseException) -> str:
+    try:
+        return f"{type(error).__name__}: {error}".removesuffix(": ")
+    except Exception:  # noqa: BLE001 - the user's `__str__` may raise anything
+        return type(error).__name__
+
+
+def _leave(error: BaseException) -> None:
+    raise error

@@ -1,0 +1,88 @@
+"""``ShardedType``, the checked form of a ``ShardedActor`` class. The checks run when the class is defined."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any, Final
+
+from actorkit.errors import DeclarationError
+from actorkit.persistence.calls import Handler
+from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.persistence.kinds import Kind
+from actorkit.persistence.published import Published
+from actorkit.serialization.signatures import Signature
+
+# A query counts as a write too. Nothing keeps it from having effects, so it must not simply be run again.
+SHARDED_COMMAND: Final = Kind(name="sharded command", writes=True, is_sharded=True)
+SHARDED_QUERY: Final = Kind(name="sharded query", writes=True, is_sharded=True)
+
+
+class ShardedType:
+    """One class of sharded actors: its name, its idle time and its handlers."""
+
+    def __init__(self, cls: type[Any], name: str, idle_s: float, namespace: Mapping[str, Any]) -> None:
+        if not isinstance(name, str) or not name or "/" in name:
+            raise DeclarationError(f"{name!r} is not a valid name for an actor. Use a non-empty name without a slash.")
+        self.cls = cls
+        self.name = name
+        self.idle_s = idle_s
+        self.handlers: dict[str, Handler] = {}
+        """The commands and queries by the names of their methods."""
+        self.by_stored_name: dict[str, Handler] = {}
+        """The commands and queries by the names under which their calls are sent."""
+        self.plain: set[Handler] = set()
+        """The handlers that are not ``async``."""
+        for method in dir(cls):
+            member = getattr(cls, method, None)
+            if isinstance(member, HandlerDeclaration):
+                self._add(method, member, namespace)
+            elif isinstance(member, Published):
+                raise DeclarationError(
+                    f"{cls.__qualname__}.{method} is @published, but a ShardedActor stores nothing that a view could "
+                    "follow. Make it a @query, or use a Presence."
+                )
+
+    def _add(self, method: str, member: HandlerDeclaration[Any, ..., Any], namespace: Mapping[str, Any]) -> None:
+        is_async = inspect.iscoroutinefunction(member.function)
+        if not is_async and inspect.iscoroutinefunction(inspect.unwrap(member.function)):
+            self._check_owner(method)
+        signature = Signature(self.cls.__qualname__, member.function, namespace)
+        signature.name = member.stored_name
+        kind = SHARDED_QUERY
+        if member.kind.writes:
+            kind = SHARDED_COMMAND
+        # ``bind`` has copied the mutable arguments, and the call never runs again, so no second copy is needed.
+        invoke = signature.taking_bound(member.function)
+        # Like the steps of a run, the handler may write to any entity. A ``writes`` block must allow for that.
+        handler = Handler(kind, signature, member.stored_name, invoke, is_of_run=True)
+        other = self.by_stored_name.setdefault(handler.name, handler)
+        if other is not handler:
+            raise DeclarationError(
+                f"{other.signature.where} and {signature.where} are both sent as {handler.name!r}. Give one of them "
+                f"another name, as in @{member.kind.name}(name='{handler.name}_v2')."
+            )
+        self.handlers[method] = handler
+        if not is_async:
+            self.plain.add(handler)
+
+    def _check_owner(self, method: str) -> None:
+        """Refuse an ``async`` handler from another kind of class, where it was wrapped so that it cannot wait."""
+        owner = next(base for base in self.cls.__mro__ if method in vars(base))
+        if not hasattr(owner, "__may_await__"):
+            raise DeclarationError(
+                f"{self.cls.__qualname__} inherits the async handler {method} from {owner.__qualname__}, which is not "
+                f"a ShardedActor. Derive {owner.__qualname__} from ShardedActor."
+            )
+
+
+def sharded_type_of(cls: object) -> ShardedType | None:
+    """Return the declaration of a subclass of ``ShardedActor``, and ``None`` for anything else."""
+    declared: ShardedType | None = getattr(cls, "__sharded_type__", None)
+    return declared
+
+
+def addressable_type_of(cls: type[Any]) -> ShardedType | EntityType:
+    """Return the declaration of a sharded actor or an entity. Raises ``DeclarationError`` for any other class."""
+    return sharded_type_of(cls) or entity_type_of(cls)

@@ -1,0 +1,81 @@
+"""Gives each instance a fencing token that is higher than those of all earlier instances of its id.
+
+The tokens come from the journal, like those of cluster tasks, so they keep rising after a restore. A request costs a
+commit, so different ids share a token. A new one is needed only if an id starts again on this node, or if this node has
+acquired a shard, whose former owner may have had a newer token.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from actorkit._util.tasks import Tasks, log_crash
+from actorkit.errors import JournalError
+from actorkit.ids import PersistenceId
+from actorkit.journal.parts import parts_of
+from actorkit.logs import get_logger
+from actorkit.persistence.services import EntityServices
+
+_log = get_logger("actorkit.sharded")
+_SHARED_BY_MAX: Final = 4_096
+_RETRY_S: Final = 0.25
+
+
+class FenceSource:
+    """The fencing tokens of one node."""
+
+    def __init__(self, services: EntityServices, *, timeout_s: float) -> None:
+        self._services = services
+        self._timeout_s = timeout_s
+        self._tasks = Tasks("actorkit.sharded_fences", log_crash, services.loop)
+        self._last: asyncio.Future[int | None] | None = None
+        self._is_requested = False
+        """True once the request for ``_last`` may have reached the journal."""
+        self._is_current = False
+        self._given: set[PersistenceId] = set()
+        self._in_order = asyncio.Lock()
+        self.problem = ""
+        """Why the last request failed, or an empty string."""
+
+    def take(self, pid: PersistenceId) -> asyncio.Future[int | None]:
+        """Return a future for the token of the id's next instance. Its result is ``None`` if the journal has none."""
+        is_spent = not self._is_current or pid in self._given or len(self._given) >= _SHARED_BY_MAX
+        if self._last is None or (is_spent and self._is_requested):
+            self._last = self._services.loop.create_future()
+            self._is_requested = False
+            self._given = set()
+            self._tasks.begin(self._fetch(self._last))
+        self._is_current = True
+        self._given.add(pid)
+        return self._last
+
+    def renew(self) -> None:
+        """Give later instances a new token."""
+        self._is_current = False
+
+    async def _fetch(self, token: asyncio.Future[int | None]) -> None:
+        async with self._in_order:
+            self._is_requested = True
+            token.set_result(await self._next())
+
+    async def _next(self) -> int | None:
+        fences = parts_of(self._services.store).fences
+        if fences is None:
+            return None
+        while True:
+            try:
+                async with asyncio.timeout(self._timeout_s):
+                    fence = await fences.next_fence(self._services.clock.wall_us())
+            except (JournalError, TimeoutError) as error:
+                problem = str(error) or f"the journal has not answered within {self._timeout_s:g} s"
+                if problem != self.problem:
+                    _log.warning("sharded.no_fence", why=problem)
+                self.problem = problem
+                await asyncio.sleep(_RETRY_S)
+            else:
+                self.problem = ""
+                return fence
+
+    async def close(self) -> None:
+        await self._tasks.close()

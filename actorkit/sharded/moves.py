@@ -1,0 +1,119 @@
+"""Stops the actors of a shard before the shard is handed off. This module does no I/O.
+
+The shard is *paused* for sharded actors only. Each instance finishes its running call and runs ``stopped``, while the
+shard's entities are served as usual, so that ``stopped`` can save to them. Other calls stay in the mailboxes. When the
+shard has gone, the region routes them to the next owner, in order.
+
+A running turn may wait for a call to a paused actor, whose shard in turn waits for that turn or for one like it. So
+calls from other actors' turns still *pass* while a turn of the shard waits for an actor. That may start an instance
+again, which is then stopped again. No call passes after a fixed time, so that the pause ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from actorkit.sharded.activation import StopReason
+from actorkit.sharded.cell import Cell
+from actorkit.sharded.settings import ShardedSettings
+from actorkit.sharding.shard import Shard
+
+_STOPPING_MAX: Final = 1_000
+"""No further shard is paused while this many actors stop. Their last calls to entities would overload the node."""
+_PACED_S: Final = 0.5
+"""A shard that has been paused for longer keeps no other from being paused. It may have a stuck actor."""
+_FORGOTTEN_S: Final = 1.0
+"""A pause ends if the region has not asked about its shard for this long, because something else delays the hand-off."""
+
+
+@dataclass(slots=True)
+class _Pause:
+    reason: StopReason
+    began_s: float
+    asked_s: float
+    cells: int
+
+
+class Moves:
+    """The paused shards of one node. ``cells`` has the cells of each shard."""
+
+    def __init__(
+        self, cells: Mapping[Shard, Collection[Cell]], settings: ShardedSettings, *, handoffs_max: int
+    ) -> None:
+        self._cells = cells
+        self._passing_s = settings.drain_timeout_s + settings.stop_timeout_s
+        self._handoffs_max = handoffs_max
+        self.pauses: dict[Shard, _Pause] = {}
+        self.is_node_stopping = False
+
+    def is_stopped(self, shard: Shard, now_s: float) -> bool:
+        """Pause a shard when its turn has come. Return True once it has no instance."""
+        cells = self._cells.get(shard, ())
+        pause = self.pauses.get(shard)
+        if pause is not None:
+            pause.asked_s = now_s
+        elif cells and self._has_room(now_s):
+            reason: StopReason = "moved"
+            if self.is_node_stopping:
+                reason = "node-stopping"
+            self.pauses[shard] = _Pause(reason, now_s, now_s, len(cells))
+            for cell in cells:
+                cell.pause(reason)
+        elif cells:
+            return False
+        return all(cell.is_quiet for cell in cells)
+
+    def _has_room(self, now_s: float) -> bool:
+        recent = {shard: pause for shard, pause in self.pauses.items() if now_s < pause.began_s + _PACED_S}
+        if self.is_node_stopping:
+            # These shards go nowhere, so a pause lasts although its actors have stopped.
+            recent = {shard: pause for shard, pause in recent.items() if self._has_instances(shard)}
+        return len(recent) < self._handoffs_max and sum(pause.cells for pause in recent.values()) < _STOPPING_MAX
+
+    def _has_instances(self, shard: Shard) -> bool:
+        return not all(cell.is_quiet for cell in self._cells.get(shard, ()))
+
+    def added(self, cell: Cell) -> None:
+        """Pause a new cell if its shard is paused."""
+        pause = self.pauses.get(cell.shard)
+        if pause is not None:
+            cell.paused = pause.reason
+
+    def nested_call_arrived(self, cell: Cell, now_s: float) -> None:
+        """Let a call from another actor pass at once if a turn from before the pause may wait for it.
+
+        Turns of calls that have passed wait for the next ``check``. Otherwise a steady load could keep the shard busy.
+        """
+        if self._may_pass(cell.shard, now_s, late_turns_count=False):
+            cell.let_nested_calls_pass()
+
+    def _may_pass(self, shard: Shard, now_s: float, *, late_turns_count: bool) -> bool:
+        if now_s >= self.pauses[shard].began_s + self._passing_s or shard.draining:
+            return False
+        if self.is_node_stopping:
+            # No next owner would take the call.
+            return True
+        turns = (cell.turn for cell in self._cells.get(shard, ()))
+        return any(turn and (late_turns_count or not turn.is_late) and turn.open_calls() for turn in turns)
+
+    def check(self, now_s: float) -> None:
+        """Resume the shards that stay after all, and let the calls pass that the others may wait for."""
+        for shard, pause in list(self.pauses.items()):
+            cells = self._cells.get(shard, ())
+            is_staying = shard.belongs_to is None or now_s > pause.asked_s + _FORGOTTEN_S
+            if is_staying and not shard.draining and not self.is_node_stopping:
+                self.end(shard)
+            elif self._may_pass(shard, now_s, late_turns_count=True):
+                for cell in cells:
+                    cell.let_nested_calls_pass()
+            elif now_s >= pause.began_s + self._passing_s:
+                for cell in cells:
+                    cell.hold_all_calls()
+
+    def end(self, shard: Shard) -> None:
+        """End the shard's pause, if it has one."""
+        if self.pauses.pop(shard, None) is not None:
+            for cell in self._cells.get(shard, ()):
+                cell.resume()

@@ -1,0 +1,38 @@
+"""Settings of sharded actors."""
+
+from __future__ import annotations
+
+import msgspec
+
+from actorkit.errors import ConfigurationError
+
+
+class ShardedSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits and timeouts for instances of `ShardedActor`."""
+
+    instances_max: int = 100_000
+    """The number of a node's instances above which the least recently used are stopped. Busy instances stay, and so do
+    those that a timer keeps alive. At twice this number, calls to further ids get `Overloaded`.
+    """
+
+    mailbox_max: int = 10_000
+    """The maximum number of calls that wait for one actor. Further calls get `Overloaded`."""
+
+    handler_limit_s: float = 60.0
+    """The time after which a handler, a timer's function or `started` is cancelled and counts as failed. A call with a
+    longer deadline may run until that deadline.
+    """
+
+    drain_timeout_s: float = 3.0
+    """How long a hand-off or a stopping node waits for an actor's running call, before it cancels the call. Calls to
+    the shard's other sharded actors wait meanwhile, so keep it below their deadlines. Entities are served as usual.
+    """
+
+    stop_timeout_s: float = 3.0
+    """The time after which `stopped` is cancelled."""
+
+    def __post_init__(self) -> None:
+        for name in self.__struct_fields__:
+            value = getattr(self, name)
+            if not isinstance(value, int | float) or not value > 0:
+                raise ConfigurationError(f"ShardedSettings.{name} is {value!r}. Give a positive number.")

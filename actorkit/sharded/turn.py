@@ -1,0 +1,117 @@
+"""A turn is one run of the user's code: a handler, a timer's function, ``started`` or ``stopped``.
+
+The turns of a busy actor share one task, because a task for each would limit the actor to one call per turn of the event
+loop. Each still has context variables of its own, so that nothing leaks from one caller's call into the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from typing import Any, Final
+
+from actorkit._util.spans import ActorSpan
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call
+
+current_turn: Final[ContextVar[Turn | None]] = ContextVar("actorkit_turn", default=None)
+"""The turn that runs here, or that has started the current task. In that case it may have ended."""
+
+
+class Turn:
+    """One run of the user's code."""
+
+    __slots__ = (
+        *("_coroutine", "args", "call", "calls", "context", "function", "has_ended", "interruption", "is_late"),
+        *("limit_s", "name", "pid", "span", "suspects", "task"),
+    )
+
+    def __init__(
+        self,
+        pid: PersistenceId,
+        name: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        variables: Context,
+        limit_s: float,
+    ) -> None:
+        self.pid = pid
+        self.name = name
+        self.function = function
+        self.args = args
+        self.context = variables.copy()
+        self.context.run(current_turn.set, self)
+        self.limit_s = limit_s
+        """The loop's time at which the turn is cancelled, or abandoned if it was cancelled before."""
+        self.call: Call[Any] | None = None
+        self.span: ActorSpan | None = None
+        self.task: asyncio.Task[None] | None = None
+        self.calls: list[Call[Any]] | None = None
+        """The calls to sharded actors that the turn has made. Some may have ended."""
+        self.suspects: dict[Call[Any], Call[Any]] | None = None
+        """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in that cycle."""
+        self.interruption = ""
+        """Why actorkit has cancelled the turn, if it has."""
+        self.is_late = False
+        """True if the turn began after its shard had begun to move."""
+        self.has_ended = False
+        self._coroutine: Coroutine[Any, Any, Any] | None = None
+
+    def open_calls(self) -> list[Call[Any]]:
+        """Return the turn's calls to sharded actors that have no answer yet."""
+        if not self.calls:
+            return []
+        self.calls = [call for call in self.calls if not call.has_ended]
+        return self.calls
+
+    def keep(self, result: Awaitable[Any]) -> None:
+        """Keep what the function has returned, for ``finish``."""
+        if type(result) is types.CoroutineType:
+            self._coroutine = result
+        else:
+            self._coroutine = _awaited(result)
+
+    @types.coroutine
+    def finish(self) -> Generator[Any, Any, Any]:
+        """Await what was kept, with the turn's context variables."""
+        coroutine = self._coroutine
+        assert coroutine is not None
+        run = self.context.run
+        try:
+            waited = run(coroutine.send, None)
+            while True:
+                try:
+                    yield waited
+                except GeneratorExit:
+                    self.abandon()
+                    raise
+                except BaseException as error:  # noqa: BLE001 - it belongs to the user's code
+                    if self.has_ended:
+                        return None
+                    waited = run(coroutine.throw, error)
+                else:
+                    if self.has_ended:
+                        return None
+                    waited = run(coroutine.send, None)
+        except StopIteration as end:
+            return end.value
+
+    def abandon(self) -> None:
+        """Close the coroutine, so that it never continues, whatever it catches."""
+        if self._coroutine is not None:
+            with suppress(Exception, asyncio.CancelledError):
+                self.context.run(self._coroutine.close)
+
+    def end(self) -> None:
+        """Drop all references. Tasks and timers that the turn has started keep the turn alive."""
+        self.has_ended = True
+        self.call = self.calls = self.suspects = self.task = self._coroutine = None
+        # The context refers to the turn, so without this each turn would be left to the garbage collector.
+        del self.context, self.function, self.args
+
+
+async def _awaited(result: Awaitable[Any]) -> Any:
+    return await result
