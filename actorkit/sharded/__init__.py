@@ -1,7 +1,7 @@
 """Sharded actors: in-memory actors that may await, and have an address in the cluster.
 
-An instance lives on the owner of its id's shard. Its calls travel like those of entities, through ``actorkit.sharding``.
-Start reading at ``actor``, and then at ``host``.
+An instance lives on the owner of its id's shard. Its calls travel like those of entities, through
+``actorkit.sharding``. Start reading at ``actor``, and then at ``host``.
 
 - ``actor``: ``ShardedActor``, the base class. ``activation`` has what belongs to one instance, such as its timers.
 - ``declaration``: the checked form of a class. ``registry`` finds the classes by name.

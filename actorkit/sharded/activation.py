@@ -1,4 +1,4 @@
-"""What belongs to one instance of a sharded actor. A task that the instance leaves behind cannot reach its successor."""
+"""What belongs to one instance of a sharded actor. A task that it leaves behind cannot reach its successor."""
 
 from __future__ import annotations
 
@@ -89,16 +89,15 @@ class ShardedTimers:
         return self._timers.is_active(name)
 
     def _note(self, name: str, keep_alive: bool) -> None:
-        self._keeping = set(filter(self._timers.is_active, self._keeping))
+        self._keeping = self.keeping_alive()
         if keep_alive:
             self._keeping.add(name)
         else:
             self._keeping.discard(name)
 
-    @property
-    def keep_alive(self) -> bool:
-        """Whether a timer keeps the actor from being stopped as idle."""
-        return any(map(self._timers.is_active, self._keeping))
+    def keeping_alive(self) -> set[str]:
+        """Returns the names of the active timers that keep the actor alive."""
+        return set(filter(self._timers.is_active, self._keeping))
 
     def close(self) -> None:
         """Cancels all timers and ignores new ones. For actorkit's own use."""
@@ -149,7 +148,7 @@ class Activation:
 
     @property
     def is_kept_alive(self) -> bool:
-        return self._timers is not None and self._timers.keep_alive
+        return self._timers is not None and bool(self._timers.keeping_alive())
 
     def stop(self, reason: StopReason) -> None:
         """Stop after the running turn. The first reason counts, unless a later one makes the state less trustworthy."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from datetime import timedelta
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from actorkit import logs
@@ -11,7 +12,7 @@ from actorkit._util import program
 from actorkit._util.clock import Clock
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.errors import DeclarationError
-from actorkit.persistence.actor import _namespace  # pyright: ignore[reportPrivateUsage]
+from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.sharded.activation import Activation, ShardedTimers, StopReason
 from actorkit.sharded.declaration import ShardedType
@@ -19,7 +20,7 @@ from actorkit.sharded.declaration import ShardedType
 if TYPE_CHECKING:
     from actorkit.node import ActorSystem
 
-_RESERVED: Final = frozenset({"clock", "entity_id", "fence", "stop_reason", "system", "timers"})
+_RESERVED: Final = frozenset({"entity_id", "fence", "stop_reason", "system", "timers"})
 
 
 class ShardedActor:
@@ -43,8 +44,8 @@ class ShardedActor:
     The first call to an id creates its instance, without arguments, on the node that owns the id's shard. The instance
     handles one call at a time, and the calls of one sender in order. A call takes effect at most once.
 
-    The instance is stopped after `idle` without calls, 2 minutes by default, and when its shard moves or its node stops.
-    Calls are sent under the name of the class. To choose another, write ``class Device(ShardedActor, name="device")``.
+    The instance is stopped after `idle` without calls, 2 minutes by default, and when its shard moves or its node
+    stops. Calls are sent under the name of the class. To choose another, give ``name="device"`` in the class line.
     """
 
     supervision: ClassVar[SupervisionStrategy] = SupervisionStrategy()
@@ -60,6 +61,7 @@ class ShardedActor:
         "be awaited by a workflow function. Call a subclass of ShardedActor through system.get(...): from a @step, a "
         "request handler or another ShardedActor."
     )
+    __hides__: ClassVar[frozenset[str]] = frozenset()
     __activation__: Activation
 
     def __init_subclass__(cls, *, name: str | None = None, idle: timedelta | None = None, **kwargs: Any) -> None:
@@ -86,7 +88,7 @@ class ShardedActor:
             )
         if name is None:
             name = cls.__name__
-        cls.__sharded_type__ = ShardedType(cls, name, idle_s, _namespace(cls))
+        cls.__sharded_type__ = ShardedType(cls, name, idle_s, names_around(cls))
         program.running.add(cls)
 
     def started(self) -> Awaitable[None] | None:
@@ -136,13 +138,14 @@ class ShardedActor:
         """Why the instance stops, for use in `stopped`. After `"lease-lost"`, a successor may already be running."""
         return self.__activation__.stop_reason
 
-    @property
+    # Unlike properties, these two let a subclass use their names for its own attributes.
+    @cached_property
     def clock(self) -> Clock:
         """The node's clock, which tests can replace."""
         clock: Clock = self.__activation__.home.services.clock
         return clock
 
-    @property
+    @cached_property
     def log(self) -> Any:
         """A structlog logger that is bound to this actor."""
         return logs.logger(actor=str(self.__activation__.home.pid))

@@ -1,7 +1,7 @@
 """The mailbox of one id, and the life of its instances. A cell has a task only while it has work.
 
-``_next`` decides everything that the cell does. Whatever changes its answer calls ``wake``. A cell outlives its instance
-while calls wait, so on one node an instance never starts before its predecessor has ended.
+``_next`` decides everything that the cell does. Whatever changes its answer calls ``wake``. A cell outlives its
+instance while calls wait, so on one node an instance never starts before its predecessor has ended.
 """
 
 from __future__ import annotations
@@ -297,7 +297,7 @@ class Cell:
                 return None
             item = queue.popleft()
             if isinstance(item, Timer):
-                return self._new_turn(f"the timer {item.name!r}", item.taken(), (), self.around.loop.time())
+                return self._timer_turn(item, activation)
             turn = self._turn_for(item, activation)
             if turn is not None:
                 return turn
@@ -309,6 +309,13 @@ class Cell:
             turn.is_late = True
             turn.limit_s = now_s + settings.drain_timeout_s
         self.turn = turn
+        return turn
+
+    def _timer_turn(self, timer: Timer, activation: Activation) -> Turn:
+        # A timer that runs once ends when it is taken, but keeps the actor alive until its function has returned.
+        is_use = timer.name in activation.timers.keeping_alive()
+        turn = self._new_turn(f"the timer {timer.name!r}", timer.taken(), (), self.around.loop.time())
+        turn.is_use = is_use
         return turn
 
     def _turn_for(self, call: Call[Any], activation: Activation) -> Turn | None:
@@ -392,13 +399,13 @@ class Cell:
         try:
             if error is None:
                 what = "returned a reply that cannot be sent:"
-                # The copy keeps a local caller from sharing the actor's state, and a reply from changing before it leaves.
+                # A copy, because a local caller must not share the actor's state, and a remote reply leaves later.
                 call.reply(call.handler.signature.reply.store(result, "reply", False)[1])
             elif isinstance(error, Rejected):
                 what = "raised a rejection that cannot be sent:"
                 call.fail(_copy_of(error, str(self.pid)))
                 error = None
-        except Exception as unsendable:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+        except Exception as unsendable:  # noqa: BLE001 - the checks of the user's classes may raise anything
             error = unsendable
             ending = unsendable
         if turn.span is not None:
@@ -409,7 +416,7 @@ class Cell:
         if turn.interruption:
             failure = OutcomeUnknown(str(self.pid), f"{turn.name} was cancelled, because {turn.interruption}")
         else:
-            # Even an `Unavailable` from an inner call must not reach the caller, who would take this call for unexecuted.
+            # An `Unavailable` from an inner call must not reach the caller, who would take this call for unexecuted.
             failure = ActorFailed(str(self.pid), f"{turn.name} {what} {_described(error)}")
         failure.__cause__ = error
         call.fail(failure)
@@ -531,13 +538,13 @@ class Cell:
         activation = self.activation
         if due_s <= now_s:
             due_s = now_s + idle_s
-            is_in_call = self.turn is not None and self.turn.call is not None
+            is_in_use = self.turn is not None and self.turn.is_use
             if activation is None:
                 # Nobody needs an actor whose restarts keep failing.
                 self._must_restart = False
                 self.wake()
-            elif not (activation.is_kept_alive or is_in_call or self.waiting_calls()):
-                # A timer's function may be running. Ticks that follow each other closely must not keep the actor.
+            elif not (activation.is_kept_alive or is_in_use or self.waiting_calls()):
+                # Another timer's function may be running. Ticks without a pause must not keep the actor.
                 activation.stop("idle")
         self._idle_timer = around.loop.call_at(due_s, self._check_idle, context=around.variables)
 

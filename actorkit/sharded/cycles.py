@@ -49,7 +49,7 @@ class _Path(NamedTuple):
 def break_cycles(
     turn: Turn, waiting: Iterable[Call[Any]], turn_of: Callable[[PersistenceId], Turn | None], now_s: float
 ) -> None:
-    """Fail the calls that wait for ``turn`` while ``turn`` waits for them. ``turn_of`` finds this node's other turns."""
+    """Fail the calls that wait for ``turn`` while ``turn`` waits for them. ``turn_of`` finds other local turns."""
     before = turn.suspects or {}
     turn.suspects = {}
     own_end_s = turn.limit_s

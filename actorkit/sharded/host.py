@@ -1,8 +1,8 @@
 """The table of a node's sharded actors. It takes their calls from the region, and stops them when their shards go.
 
 The user's code never runs in a task of the region, whose failure would stop the node. Calls to sharded actors are not
-paced by the load shedder either: it would take their slow handlers for a sign of overload, and refuse calls to entities.
-Their mailboxes bound them instead.
+paced by the load shedder either: it would take their slow handlers for a sign of overload, and refuse calls to
+entities. Their mailboxes bound them instead.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class ShardedHost:
         sharding: ShardingSettings,
         randomness: Randomness,
     ) -> None:
-        """Subscribe to the region. Create the host after the other parts that delay a hand-off: steps may call actors."""
+        """Subscribe to the region. Other parts that delay a hand-off must come first: steps may call actors."""
         self._region = region
         self._cluster = cluster
         self._settings = settings

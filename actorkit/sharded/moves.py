@@ -25,7 +25,7 @@ _STOPPING_MAX: Final = 1_000
 _PACED_S: Final = 0.5
 """A shard that has been paused for longer keeps no other from being paused. It may have a stuck actor."""
 _FORGOTTEN_S: Final = 1.0
-"""A pause ends if the region has not asked about its shard for this long, because something else delays the hand-off."""
+"""A pause ends if the region has not asked about its shard for this long. Something else delays the hand-off."""
 
 
 @dataclass(slots=True)

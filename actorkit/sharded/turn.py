@@ -1,7 +1,7 @@
 """A turn is one run of the user's code: a handler, a timer's function, ``started`` or ``stopped``.
 
-The turns of a busy actor share one task, because a task for each would limit the actor to one call per turn of the event
-loop. Each still has context variables of its own, so that nothing leaks from one caller's call into the next.
+The turns of a busy actor share one task, because a task for each would limit the actor to one call per turn of the
+event loop. Each still has context variables of its own, so that nothing leaks from one caller's call into the next.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Turn:
 
     __slots__ = (
         *("_coroutine", "args", "call", "calls", "context", "function", "has_ended", "interruption", "is_late"),
-        *("limit_s", "name", "pid", "span", "suspects", "task"),
+        *("is_use", "limit_s", "name", "pid", "span", "suspects", "task"),
     )
 
     def __init__(
@@ -52,11 +52,13 @@ class Turn:
         self.calls: list[Call[Any]] | None = None
         """The calls to sharded actors that the turn has made. Some may have ended."""
         self.suspects: dict[Call[Any], Call[Any]] | None = None
-        """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in that cycle."""
+        """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in it."""
         self.interruption = ""
         """Why actorkit has cancelled the turn, if it has."""
         self.is_late = False
         """True if the turn began after its shard had begun to move."""
+        self.is_use = True
+        """False for a timer that does not keep its actor alive."""
         self.has_ended = False
         self._coroutine: Coroutine[Any, Any, Any] | None = None
 

@@ -11,6 +11,7 @@ import heapq
 from collections import Counter, deque
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -22,6 +23,7 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Held, Presence
+from actorkit.persistence.kinds import COMMAND
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardGivenUp, ShardsOwned
 from actorkit.sharding.placement import place
@@ -49,6 +51,7 @@ class Call:
 
     __slots__ = ("attempt", "began_s", "deadline_s", "ended_s", "entity", "id", "node", "order", "outcome", "query",
                  "sender", "sendings", "shard", "state")  # fmt: skip
+    handler = SimpleNamespace(kind=COMMAND)
 
     def __init__(self, id: int, node: Node, sender: str, entity: int, query: bool, deadline_s: float) -> None:
         self.id = id

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.errors import (
+    ActorFailed,
     CallError,
     HandlerFailed,
     IdempotencyKeyReused,
@@ -116,7 +117,7 @@ def every_error(cls: type[CallError] = CallError) -> list[type[CallError]]:
 
 def test_no_way_in_which_a_call_can_end_was_forgotten() -> None:
     tried = {Rejected, IdempotencyKeyReused, RunCancelled, StepFailed, Overloaded, Unavailable, HandlerFailed}
-    tried.add(UnreadableReply)
+    tried |= {UnreadableReply, ActorFailed}
     assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown, RunEnded, RunTerminated, Unanswered}
 
 

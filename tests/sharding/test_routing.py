@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from actorkit.errors import Overloaded, Unavailable
+from actorkit.persistence.kinds import COMMAND
 from actorkit.sharding.routing import TICK_S, Routing, Shed
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -32,6 +34,8 @@ class Chance:
 
 class Call:
     """As much of one as routing looks at."""
+
+    handler = SimpleNamespace(kind=COMMAND)
 
     def __init__(self, name: str, order: int, *, query: bool = False) -> None:
         self.name = name

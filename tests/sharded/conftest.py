@@ -1,0 +1,25 @@
+import pytest
+
+from actorkit import ActorSystem
+from tests.persistence.kit import LoopClock
+from tests.sharded import actors
+from tests.support.loops import virtual_time
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.core)
+pytest_asyncio_loop_factories = virtual_time(except_in=("test_callers",))
+
+
+@pytest.fixture(autouse=True)
+def fresh_records():
+    actors.seen.clear()
+    actors.hooks.clear()
+
+
+@pytest.fixture
+async def system():
+    fatal = []
+    async with ActorSystem(shards=4, clock=LoopClock(), on_fatal=fatal.append) as system:
+        await system.served()
+        yield system
+    assert fatal == []
