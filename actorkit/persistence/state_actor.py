@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Never, TypeVar, get_args, get_origin
+from typing import Any, ClassVar, Never, TypeVar, get_args, get_origin
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.actor import PersistentActor, names_around
@@ -33,6 +33,8 @@ class StateActor(PersistentActor[S, Never]):
     """
 
     __redefines__ = frozenset({"state", "emit"})
+    __state_index__: ClassVar[int] = 0
+    """For a generic class: which of its type parameters is the state."""
     __emptied__ = b""
     """The encoded state after the last ``delete``. A default factory may give another value each time."""
 
@@ -45,10 +47,12 @@ class StateActor(PersistentActor[S, Never]):
         # Versions never repeat, so views and write tokens can rely on them.
         cls.__keeps_deletion__ = True
         for base in vars(cls).get("__orig_bases__", ()):
-            if get_origin(base) is not StateActor:
+            index = vars(get_origin(base) or object).get("__state_index__")
+            if index is None:
                 continue
-            [state] = get_args(base)
+            state = get_args(base)[index]
             if isinstance(state, TypeVar):
+                cls.__state_index__ = vars(cls)["__parameters__"].index(state)
                 continue
             if not (isinstance(state, type) and issubclass(state, State)):
                 raise DeclarationError(

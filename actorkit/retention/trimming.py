@@ -8,7 +8,7 @@ step.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
@@ -124,7 +124,7 @@ class Trimmer:
         The work is done when the returned ``Removal`` has ``completes`` set. Return ``None`` if all are still needed.
         """
         replaced = [record for record, following in pairwise(records) if following.time_us <= until_us]
-        cut = await self._count_needless(replaced)
+        cut = await self._count_needless(list(takewhile(self._is_past_resending, replaced)))
         kept = records[cut]
         if cut:
             # Only the earlier records can still help with a damaged state.
@@ -132,7 +132,7 @@ class Trimmer:
         outcomes = await self._removing.read_outcomes(
             kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
         )
-        free = [record for record in outcomes if not await self._is_needed(record)]
+        free = [each for each in outcomes if self._is_past_resending(each) and not await self._is_needed(each)]
         is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1)
         completes = not is_held_up and len(free) == len(outcomes) < _RECORDS_AT_ONCE
         if not (cut or free or completes):
@@ -186,10 +186,14 @@ class Trimmer:
         """
         if record.time_us >= self._keys_since_us:
             return False
-        if record.time_us >= self._resent_since_us and transaction_id(record):
+        if not self._is_past_resending(record):
             return False
         run = _run_of(record)
         return not run or await self._run(run, record.time_us) is None
+
+    def _is_past_resending(self, record: Recorded) -> bool:
+        """Return False if a resent hop may still look for this record of a transaction, however short the window is."""
+        return record.time_us < self._resent_since_us or not transaction_id(record)
 
     async def _count_needless(self, events: Sequence[Recorded]) -> int:
         for count, event in enumerate(events):

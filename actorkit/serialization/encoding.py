@@ -26,7 +26,7 @@ from actorkit.serialization.checks import Checks, checks_of
 from actorkit.serialization.codec import decoder_for, encoder_for
 from actorkit.serialization.containers import CONTAINERS
 from actorkit.serialization.model_types import Foreign, is_model, storable
-from actorkit.serialization.models import all_parts, dumped, layout_of, parts_of_type, validated
+from actorkit.serialization.models import all_parts, dumped_with_deques, layout_of, parts_of_type, validated
 from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
 from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
 
@@ -73,7 +73,7 @@ _INT_MAX: Final[Any] = (1 << 63) - 1
 _COMPACT_DATE: Final = re.compile(r'"((?:19|2\d)\d\d(?:\d{2,4}|\d{8}|\d{10})?)"')
 """JSON text such as ``"20300101"``. Seconds and milliseconds of our era have other lengths."""
 
-_encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped_with_deques).encode
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

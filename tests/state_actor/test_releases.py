@@ -1,0 +1,211 @@
+"""A changed state class: the check at the start, migration, rolling deploys and rollbacks."""
+
+import sys
+
+import pytest
+
+from actorkit import HandlerFailed
+from actorkit.errors import EventMismatch, RecoveryFailed
+from actorkit.testing import Release
+
+PROGRAM = """
+import msgspec
+from actorkit import State, StateActor, added, command, downcasts, field, published, query, upcasts
+
+class Address(msgspec.Struct):
+    city: str = ""
+    {nested}
+
+class Profile(State):
+    visits: int = 0
+    address: Address = field(default_factory=Address)
+    {fields}
+
+class User(StateActor[Profile], version={version}):
+    @command
+    def run(self, code: str) -> None:
+        exec(code, {{"self": self, "state": self.state}})
+
+    @query
+    def read(self, code: str) -> str:
+        return repr(eval(code, {{"state": self.state}}))
+
+    @published
+    def shown(self) -> str:
+        return repr(self.state)
+{rest}
+"""
+NAME = "name: str = ''"
+UPCASTER = """
+@upcasts(User, version=1)
+def split(fields):
+    fields["names"] = fields.pop("name").split()
+    return fields
+"""
+DOWNCASTER = """
+@downcasts(User, version=1)
+def join(fields):
+    fields["name"] = " ".join(fields.pop("names"))
+    return fields
+"""
+NAMES = "names: list[str] = field(default_factory=list)"
+WITH_EVENTS = """
+from actorkit import Event, PersistentActor, State, applies, command
+
+class Visited(Event):
+    pass
+
+class Profile(State):
+    @applies(Visited)
+    def visited(self, event: Visited) -> None:
+        pass
+
+class User(PersistentActor[Profile, Visited]):
+    @command
+    def run(self, code: str) -> None:
+        self.emit(Visited())
+"""
+RELEASES = {
+    "first": {},
+    "added": {"fields": f"{NAME}\n    mail: str = added(default='none')"},
+    "nested": {"nested": "street: str = added(default='')"},
+    "forgot_added": {"fields": f"{NAME}\n    mail: str = ''"},
+    "retyped": {"fields": "name: int = 0"},
+    "removed": {"fields": ""},
+    "no_upcaster": {"fields": NAMES, "version": 2},
+    "downcasting": {"fields": NAMES, "version": 2, "rest": UPCASTER + DOWNCASTER},
+    "second": {"fields": NAMES, "version": 2, "rest": UPCASTER},
+    "other_upcaster": {"fields": NAMES, "version": 2, "rest": UPCASTER.replace("split()", "upper().split()")},
+}
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    defaults = {"nested": "", "fields": NAME, "version": 1, "rest": ""}
+    texts = {name: PROGRAM.format(**defaults | changes) for name, changes in RELEASES.items()}
+    found = {}
+    for name, text in (texts | {"events": WITH_EVENTS}).items():
+        folder = tmp_path_factory.mktemp(name)
+        (folder / "profiles.py").write_text(text)
+        found[name] = Release("profiles", at=folder)
+    assert "profiles" not in sys.modules
+    return found
+
+
+class Site:
+    """One node, and one user on it."""
+
+    def __init__(self, cluster, releases, name):
+        self.cluster = cluster
+        self._releases = releases
+        self._release = releases[name]
+
+    @classmethod
+    async def start(cls, simulated_cluster, releases, name="first"):
+        cluster = await simulated_cluster(releases[name], shards=1)
+        cluster.allow_errors("entity.handler_failed|entity.recovery_failed|readmodel.stream_skipped")
+        site = cls(cluster, releases, name)
+        await site.run("state.name = 'Ann Lee'")
+        return site
+
+    async def deploy(self, name):
+        self._release = self._releases[name]
+        await self.cluster.deploy(self._release)
+
+    def on_node(self, work):
+        return self.cluster.on(self._release, lambda system: work(system, system.get(self._release.User, "ann")))
+
+    def run(self, code):
+        return self.on_node(lambda system, user: user.run(code))
+
+    def read(self, code):
+        return self.on_node(lambda system, user: user.read(code))
+
+
+@pytest.mark.parametrize(
+    ("name", "says"),
+    [
+        ("forgot_added", r"(?s)User, state.*'mail'.*added\(default"),
+        ("retyped", r"(?s)'name'.*User\(StateActor\[\.\.\.\], version=2\)"),
+        ("removed", r"(?s)'name'.*@upcasts\(User, version=1\)"),
+        ("no_upcaster", r"@upcasts\(User, version=1\)"),
+        ("events", "both a PersistentActor and a StateActor"),
+    ],
+)
+async def test_an_incompatible_class_does_not_start(simulated_cluster, releases, name, says):
+    site = await Site.start(simulated_cluster, releases)
+    with pytest.raises(EventMismatch, match=says):
+        await site.deploy(name)
+    await site.deploy("first")
+    assert await site.read("state.name") == "'Ann Lee'"
+
+
+async def test_an_entity_with_events_does_not_become_a_state_actor(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases, "events")
+    with pytest.raises(EventMismatch, match="both a PersistentActor and a StateActor"):
+        await site.deploy("first")
+    await site.deploy("events")
+
+
+async def test_an_old_release_keeps_the_field_of_a_new_one(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy("added")
+    assert await site.read("state.mail") == "'none'"
+    await site.run("state.mail = 'ann@example.org'")
+    await site.deploy("first")
+    await site.run("state.visits += 1")
+    with pytest.raises(HandlerFailed):
+        await site.run("self.delete(); 1 / 0")
+    with pytest.raises(HandlerFailed):
+        await site.on_node(lambda system, user: system.atomically(user.run("self.delete()"), user.run("1 / 0")))
+    await site.run("state.visits += 1")
+    await site.deploy("added")
+    assert await site.read("state.visits, state.mail") == "(2, 'ann@example.org')"
+    await site.deploy("first")
+    await site.run("self.delete(); self.state.visits = 9")
+    await site.deploy("added")
+    assert await site.read("state.visits, state.mail") == "(9, 'none')"
+
+
+async def test_an_old_release_does_not_change_a_record_with_a_new_field_inside(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy("nested")
+    await site.run("state.address.street = 'High Street'")
+    await site.deploy("first")
+    await site.run("state.visits += 1")
+    with pytest.raises(HandlerFailed, match=r"newer release.*Profile\.address"):
+        await site.run("state.address.city = 'Leeds'")
+    await site.deploy("nested")
+    assert await site.read("state.visits, state.address.street") == "(1, 'High Street')"
+
+
+async def test_an_added_field_is_not_removed_without_a_version(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases, "added")
+    with pytest.raises(EventMismatch, match="'mail'"):
+        await site.deploy("first")
+    await site.deploy("added")
+
+
+async def test_a_new_version_is_rolled_out_in_two_releases(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy("downcasting")
+    await site.run("state.names.append('Jr')")
+    with pytest.raises(HandlerFailed, match="cannot be stored in version 1"):
+        await site.run("state.names.append('van Dyke')")
+    await site.deploy("first")
+    assert await site.read("state.name") == "'Ann Lee Jr'"
+    await site.deploy("second")
+    await site.run("state.names.append('van Dyke')")
+    assert await site.read("state.names") == "['Ann', 'Lee', 'Jr', 'van Dyke']"
+    await site.deploy("first")
+    with pytest.raises(RecoveryFailed, match="newer program"):
+        await site.run("state.visits += 1")
+    await site.deploy("second")
+
+
+def test_a_changed_upcaster_changes_the_view(releases):
+    identities = []
+    for name in ("second", "other_upcaster"):
+        with releases[name].__program__.resumed():
+            identities.append(releases[name].User.shown.identity)
+    assert identities[0] != identities[1]
