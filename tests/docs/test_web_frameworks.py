@@ -1,4 +1,4 @@
-"""The page on web frameworks: its programs run as they stand there, with several workers."""
+"""The pages on web frameworks and streams: their programs run as they stand there, with several workers."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from tests.docs.pages import blocks, save_files
 from tests.processes.ports import free_port
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[2] / "docs" / "how-to" / "web-frameworks.md").read_text()
-TICKETS, RATINGS, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+TICKETS, WITH_COOKIE, WITH_AIOHTTP, SCRIPT = blocks("how-to/web-frameworks.md")
 
 
 @asynccontextmanager
@@ -86,14 +86,13 @@ async def test_uvicorn_reloads_a_changed_entity_and_keeps_its_events(tmp_path: P
 
 @pytest.mark.slow
 async def test_what_a_run_publishes_is_followed_as_server_sent_events_over_lost_connections(tmp_path: Path) -> None:
-    (tmp_path / "tickets.py").write_text(TICKETS)
-    (tmp_path / "reviews.py").write_text(REVIEWS)
+    save_files("how-to/follow-events.md", tmp_path)
     port = free_port()
     words: list[str] = []
-    async with served(tmp_path, port, "-m", "uvicorn", "reviews:app", "--workers", "2", "--port", str(port)) as session:
+    async with served(tmp_path, port, "-m", "uvicorn", "chat:app", "--workers", "2", "--port", str(port)) as session:
         while True:
             headers = {"Connection": "close", "Last-Event-ID": str(len(words) - 1)}
-            async with session.get("/concerts/queen/review", headers=headers) as response:
+            async with session.get("/rooms/queen/summary", headers=headers) as response:
                 assert response.content_type == "text/event-stream"
                 event = (await response.content.readuntil(b"\n\n")).decode()
             if (part := re.fullmatch(r'id: (\d+)\ndata: "(\w+)"\n\n', event)) is None:
@@ -138,21 +137,20 @@ def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: i
 
 
 async def test_a_cookie_carries_a_write_token_to_any_worker(tmp_path: Path) -> None:
-    (tmp_path / "tickets.py").write_text(TICKETS)
-    (tmp_path / "ratings.py").write_text(RATINGS)
+    (tmp_path / "tickets.py").write_text(TICKETS + WITH_COOKIE)
     port = free_port()
-    async with served(tmp_path, port, "-m", "uvicorn", "ratings:app", "--workers=2", f"--port={port}") as session:
+    async with served(tmp_path, port, "-m", "uvicorn", "tickets:app", "--workers=2", f"--port={port}") as session:
         headers = {"Connection": "close"}
 
-        async def songs() -> list[dict[str, int]]:
-            async with session.get("/songs", headers=headers) as response:
+        async def concerts() -> list[dict[str, int]]:
+            async with session.get("/concerts", headers=headers) as response:
                 assert response.status in (200, 503), await response.text()
                 return [await response.json()] if response.ok else []
 
-        for likes in range(1, 11):
-            async with session.post("/songs/bicycle/likes", headers=headers) as response:
+        for seats in range(1, 11):
+            async with session.post("/concerts/queen/tickets?buyer=ann", headers=headers) as response:
                 assert response.status == 200, await response.text()
                 headers["Cookie"] = f"actorkit-writes={response.cookies['actorkit-writes'].value}"
-            assert await until(songs) == [{"bicycle": likes}]
-        async with session.get("/songs", headers={"Cookie": "actorkit-writes=damaged"}) as response:
+            assert await until(concerts) == [{"queen": seats}]
+        async with session.get("/concerts", headers={"Cookie": "actorkit-writes=damaged"}) as response:
             assert response.status == 200

@@ -17,7 +17,7 @@ from tests.http.shop import Cart, Put, shop_api
 SHOP = "https://shop.example"
 ALLOWED = "Access-Control-Allow-Origin"
 PREFLIGHT = {"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": "content-type,x-user"}
-MANUAL = Path(__file__).parents[2] / "docs" / "how-to" / "http-api.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "how-to" / "follow-events.md"
 
 
 @on_both
