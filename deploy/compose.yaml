@@ -9,10 +9,12 @@ x-node: &node
   image: capacity-service
   # The service "setup" builds it.
   pull_policy: never
+  # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
+  command: ["demo", "node"]
   environment: &environment
     # All that a node has to know. It meets the others there.
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@postgres/capacity
-    # For Prometheus, which sends the token.
+    # For the health check, which needs no token, and for Prometheus, which sends it.
     ACTORKIT_OPERATIONS: 0.0.0.0:9180
     ACTORKIT_OPERATIONS_ACCESS: token
   expose: ["9180"]
@@ -26,8 +28,9 @@ x-node: &node
   # Longer than leaving takes at worst.
   stop_grace_period: 55s
   healthcheck:
-    test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8080/health/live')"]
+    test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9180/health/ready')"]
     interval: 5s
+    start_period: 60s
 
 services:
   postgres:

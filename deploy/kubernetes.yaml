@@ -98,6 +98,8 @@ spec:
       containers:
         - name: node
           image: registry.example.com/capacity-service:1
+          # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
+          args: ["demo", "node"]
           env:
             - name: ACTORKIT_JOURNAL
               valueFrom:
@@ -107,7 +109,7 @@ spec:
             # So long a node that is to end serves on, until nobody sends it new requests any more.
             - name: ACTORKIT_LEAVE_DELAY_S
               value: "5"
-            # For Prometheus, which sends the token.
+            # For the probes, which need no token, and for Prometheus, which sends it.
             - name: ACTORKIT_OPERATIONS
               value: 0.0.0.0:9180
             # Also from loopback, where the requests of a service mesh arrive.
@@ -122,14 +124,14 @@ spec:
           livenessProbe:
             httpGet:
               path: /health/live
-              port: http
+              port: operations
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 6
           readinessProbe:
             httpGet:
               path: /health/ready
-              port: http
+              port: operations
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 2

@@ -190,7 +190,7 @@ def _as_typed(option: click.Parameter, given: Given) -> str | list[str]:
     raise ConfigError(f"{given.place} must be {_expected(option)}.")
 
 
-def _groups(*, with_projection: bool) -> Iterator[tuple[Key, object]]:
+def setting_groups(*, with_projection: bool) -> Iterator[tuple[Key, object]]:
     """Yield the defaults of each settings class, with the table that holds its values."""
     yield (), SystemSettings()
     yield ("postgres",), PostgresSettings()
@@ -204,7 +204,7 @@ def _groups(*, with_projection: bool) -> Iterator[tuple[Key, object]]:
 
 
 def _setting_keys(*, with_projection: bool) -> list[Key]:
-    groups = _groups(with_projection=with_projection)
+    groups = setting_groups(with_projection=with_projection)
     return [key for within, defaults in groups for key, _ in settings_in(defaults, within)]
 
 
@@ -256,7 +256,7 @@ def checked_settings(config: Config) -> dict[Key, Given]:
     in_file = any(key[0] == "projection" for key in config.entries)
     in_environment = any(name.startswith("ACTORKIT_PROJECTION__") for name in config.environment)
     given: dict[Key, Given] = {}
-    for within, defaults in _groups(with_projection=in_file or in_environment):
+    for within, defaults in setting_groups(with_projection=in_file or in_environment):
         config.settings(defaults, *within)
         given |= config.given_settings(defaults, within)
     return given

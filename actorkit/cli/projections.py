@@ -121,7 +121,8 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
         config = current_config()
         settings = config.settings(ProjectionSettings(), "projection")
         password = config.password("database", database)
-        async with Projections(journal, database, declared, settings=settings, password=password) as projections:
+        events = config.store(journal, config.password("journal", journal))
+        async with Projections(events, database, declared, settings=settings, password=password) as projections:
             click.echo(f"Running {', '.join(names)}. Press Ctrl-C to stop.")
             await stopped.wait()
             problems = [await projections.problem(each, deadline_s=0) for each in declared]

@@ -38,10 +38,12 @@ x-node: &node
   image: capacity-service
   # The service "setup" builds it.
   pull_policy: never
+  # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
+  command: ["demo", "node"]
   environment: &environment
     # Partition 0, home. It stores the address of partition 1, where nodes use the same user and password.
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@db0:5432,db0-standby:5432/capacity
-    # For Prometheus, which sends the token.
+    # For the health check, which needs no token, and for Prometheus, which sends it.
     ACTORKIT_OPERATIONS: 0.0.0.0:9180
     ACTORKIT_OPERATIONS_ACCESS: token
   expose: ["9180"]
@@ -55,8 +57,9 @@ x-node: &node
   # Longer than leaving takes at worst.
   stop_grace_period: 55s
   healthcheck:
-    test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8080/health/live')"]
+    test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9180/health/ready')"]
     interval: 5s
+    start_period: 60s
 
 services:
   db0:

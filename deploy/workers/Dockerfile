@@ -4,11 +4,11 @@
 FROM python:3.12-slim
 
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py ./
+COPY pyproject.toml requirements.lock README.md LICENSE _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py ./
 COPY actorkit actorkit
 # Part of the package, for `actorkit demo`.
 COPY examples/capacity_service examples/capacity_service
-RUN pip install --no-cache-dir '.[postgres]' pillow && useradd --uid 10001 node
+RUN pip install --no-cache-dir --constraint requirements.lock '.[postgres]' pillow && useradd --uid 10001 node
 # With a volume here, a restarted container need not wait for the lease of the crashed one.
 RUN install -d -o node /var/lib/actorkit
 ENV ACTORKIT_LOCK_DIRECTORY=/var/lib/actorkit

@@ -1,0 +1,125 @@
+"""A node and the operator's commands run from one file, as real processes."""
+
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from tests.cli.processes import ACTORKIT, finished, started, write_shop
+from tests.support.postgres import running_server
+from tests.support.waiting import block_until
+
+pytestmark = pytest.mark.slow
+
+PARTS = """
+import asyncio, pathlib
+from actorkit.projection import Table, key, on
+from shop.domain import Item, Sold
+
+class Sales(Table):
+    item: str = key()
+    units: int = 0
+
+    @on(Sold)
+    def sold(self, event: Sold) -> None:
+        self.units += event.units
+
+ALL = [Sales]
+
+async def sell(system, fence):
+    "Sells one pen for each file that appears."
+    while True:
+        for order in pathlib.Path().glob("*.order"):
+            await system.get(Item, "pen").sell.options(idempotency_key=order.name)(1)
+            order.unlink()
+        await asyncio.sleep(0.02)
+
+def password():
+    return pathlib.Path("password").read_text().strip()
+"""
+NODE = """
+modules = ["shop.domain"]
+task = ["shop.parts:sell"]
+projections = ["shop.parts:ALL"]
+name = "n1"
+shards = 4
+"""
+
+
+@pytest.fixture
+def project(tmp_path):
+    write_shop(tmp_path)
+    (tmp_path / "shop" / "parts.py").write_text(PARTS)
+    return tmp_path
+
+
+def test_a_node_runs_the_tasks_and_projections_of_its_file(project):
+    urls = 'journal = "sqlite:///shop.db"\ndatabase = "sqlite:///reports.db"\n'
+    (project / "actorkit.toml").write_text(NODE + urls + "[projection]\npoll_s = 0.01\n")
+
+    def rows():
+        with closing(sqlite3.connect(project / "reports.db")) as reports:
+            return reports.execute("SELECT item, units FROM sales").fetchall()
+
+    with started([*ACTORKIT, "node", "--config", "actorkit.toml"], project) as node:
+        assert node.stdout.readline().startswith("n1 runs"), node.stderr.read()
+        (project / "1.order").touch()
+        block_until(lambda: rows() == [("pen", 1)])
+        assert "sales" in finished([*ACTORKIT, "projection", "list", "--config", "actorkit.toml"], project).stdout
+    assert node.returncode == 0
+
+
+def test_a_node_whose_tables_cannot_be_opened_says_so_and_leaves(project):
+    urls = 'journal = "sqlite:///shop.db"\ndatabase = "sqlite:///missing/reports.db"\n'
+    (project / "actorkit.toml").write_text(NODE + urls)
+    ended = finished([*ACTORKIT, "node", "--config", "actorkit.toml"], project)
+    assert ended.returncode == 1
+    assert "missing/reports.db" in ended.stderr.splitlines()[-1]
+    assert "Traceback" not in ended.stderr
+    assert "n1" not in finished([*ACTORKIT, "members", "--config", "actorkit.toml"], project).stdout
+
+
+def test_nodes_and_commands_follow_a_rotating_password(project, monkeypatch):
+    with running_server() as server:
+
+        def sql(statement):
+            psql = [server.programs / "psql", "-Atq", "-h", server.directory, "-U", "postgres", "-c", statement]
+            return subprocess.run(psql, check=True, capture_output=True, text=True).stdout.strip()
+
+        sql("CREATE ROLE nodes LOGIN SUPERUSER PASSWORD 'first secret'")
+        (server.data / "pg_hba.conf").write_text("local all postgres trust\nlocal all all scram-sha-256\n")
+        sql("SELECT pg_reload_conf()")
+        url = server.url.replace("user=postgres", "user=nodes")
+        (project / "password").write_bytes(b"first secret\r\n")
+        (project / "actorkit.toml").write_text(
+            f'{NODE}journal = "{url}"\ndatabase = "{url}"\n'
+            'journal_password_file = "password"\ndatabase_password_function = "shop.parts:password"\n'
+        )
+        monkeypatch.setenv("PATH", str(server.programs), prepend=":")
+
+        def operator(*arguments):
+            return finished([*ACTORKIT, *arguments, "--config", "actorkit.toml"], project)
+
+        with started([*ACTORKIT, "node", "--config", "actorkit.toml", "--log-level", "error"], project) as node:
+            assert node.stdout.readline().startswith("n1 runs"), node.stderr.read()
+            (project / "1.order").touch()
+            block_until(lambda: sql("SELECT units FROM sales") == "1")
+
+            sql("ALTER ROLE nodes PASSWORD 'second secret'")
+            (project / "rotated").write_text("second secret\n")
+            (project / "rotated").replace(project / "password")
+            sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'nodes'")
+            (project / "2.order").touch()
+            block_until(lambda: sql("SELECT units FROM sales") == "2", within_s=120)
+
+            assert "n1" in operator("members").stdout
+            backup = operator("journal", "backup", "backup")
+            assert backup.returncode == 0, backup.stderr
+            # Another URL may be another server or role, so it does not get the password.
+            assert operator("members", "--journal", f"{url}&application_name=other").returncode == 1
+            node.terminate()
+            output = "".join(node.communicate())
+        assert node.returncode == 0
+        assert "secret" not in output
+        assert not any(b"second secret" in file.read_bytes() for file in (project / "backup").glob("*.json"))

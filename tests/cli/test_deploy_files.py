@@ -1,0 +1,134 @@
+"""A user's application runs with the command, the variables and the probes of the files in deploy/."""
+
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import urllib.request
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.error import HTTPError, URLError
+
+import pytest
+import yaml
+
+from tests.cli.processes import PROJECT, environment, write_shop
+from tests.support.waiting import block_until
+
+pytestmark = pytest.mark.thorough
+
+DEPLOY = PROJECT / "deploy"
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
+ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)$", DOCKERFILE, re.MULTILINE)[1])
+IMAGE_VARIABLES = dict(re.findall(r"^ENV (\w+)=(.*)$", DOCKERFILE, re.MULTILINE))
+
+
+@dataclass
+class Container:
+    command: list[str]
+    variables: dict[str, str]
+    probes: list[list[str]]
+    """Commands that succeed if the probe does."""
+
+
+def own_command(file):
+    """The command that a comment in the file gives for the user's application."""
+    return json.loads(re.search(r"# For your own application[^:\n]*: (\[.*\])", (DEPLOY / file).read_text())[1])
+
+
+def in_compose():
+    service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["n1"]
+    return Container(service["command"], service["environment"], [service["healthcheck"]["test"][1:]])
+
+
+def in_kubernetes():
+    objects = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    [deployment] = [each for each in objects if each["kind"] == "Deployment"]
+    [container] = deployment["spec"]["template"]["spec"]["containers"]
+    ports = {each["name"]: each["containerPort"] for each in container["ports"]}
+    probes = []
+    for name in ("livenessProbe", "readinessProbe"):
+        request = container[name]["httpGet"]
+        url = f"http://127.0.0.1:{ports[request['port']]}{request['path']}"
+        probes.append(["python", "-c", f"import urllib.request; urllib.request.urlopen({url!r})"])
+    return Container(container["args"], {each["name"]: each.get("value") for each in container["env"]}, probes)
+
+
+PLATFORMS = {"compose.yaml": in_compose, "kubernetes.yaml": in_kubernetes}
+
+
+def test_all_files_name_the_same_commands():
+    default = json.loads(re.search(r"^CMD (.*)$", DOCKERFILE, re.MULTILINE)[1])
+    assert in_compose().command == in_kubernetes().command == default
+    for file in (*PLATFORMS, "partitions/compose.yaml"):
+        assert own_command(file) == own_command("Dockerfile")
+
+
+@pytest.mark.parametrize("file", ["Dockerfile", "workers/Dockerfile"])
+def test_an_image_installs_locked_versions_from_files_that_exist(file):
+    text = (DEPLOY / file).read_text()
+    copied = [source for line in re.findall(r"^COPY (.*)$", text, re.MULTILINE) for source in line.split()[:-1]]
+    assert "requirements.lock" in copied
+    assert [source for source in copied if not (PROJECT / source).exists()] == []
+    assert re.search(r"pip install --no-cache-dir --constraint requirements\.lock '\.\[", text)
+
+
+def status_of(url):
+    try:
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return response.status
+    except HTTPError as error:
+        error.close()
+        return error.code
+    except (URLError, ConnectionError):
+        return None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("application", ["own", "demo"])
+@pytest.mark.parametrize("file", PLATFORMS)
+def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_path):
+    container = PLATFORMS[file]()
+    app = shutil.copytree(DEPLOY / "app", tmp_path / "app")
+    command = container.command
+    if application == "own":
+        write_shop(app)
+        (app / "actorkit.toml").write_text('modules = ["shop.domain"]\nshards = 8\n')
+        command = own_command(file)
+    with ExitStack() as held:
+        free = {port: held.enter_context(socket.create_server(("127.0.0.1", 0))) for port in ("8080", "9180")}
+        ports = {port: server.getsockname()[1] for port, server in free.items()}
+
+    def here(text):
+        """Stand in for the container's own network."""
+        return re.sub(r"[\d.]+:(8080|9180)", lambda found: f"127.0.0.1:{ports[found[1]]}", text)
+
+    variables = IMAGE_VARIABLES | container.variables
+    assert variables["ACTORKIT_OPERATIONS"].startswith("0.0.0.0:"), "the kubelet asks the pod's address"
+    variables |= {"ACTORKIT_JOURNAL": f"sqlite:///{tmp_path}/journal.db", "ACTORKIT_LOCK_DIRECTORY": str(tmp_path)}
+    variables |= {"ACTORKIT_PORT": "tcp://127.0.0.1:80", "ACTORKIT_SERVICE_HOST": "127.0.0.1"}
+    env = environment() | {name: here(value) for name, value in variables.items()}
+    env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
+    log = tmp_path / "log"
+    with log.open("w") as output:
+        node = subprocess.Popen([*ENTRYPOINT, *command], cwd=app, env=env, stdout=output, stderr=output)
+    ready = here("http://127.0.0.1:9180/health/ready")
+
+    def is_ready():
+        assert node.poll() is None, log.read_text()
+        return status_of(ready) == 200
+
+    try:
+        block_until(is_ready, within_s=120)
+        for probe in container.probes:
+            subprocess.run([here(word) for word in probe], env=env, check=True, timeout=60)
+        assert status_of(here("http://127.0.0.1:9180/metrics")) == 401
+        node.terminate()
+        assert node.wait(60) == 0
+    finally:
+        node.kill()
+        node.wait()
+    assert "unknown_variable" not in log.read_text()
