@@ -14,7 +14,7 @@ RUN = "<!-- run -->"
 
 _BLOCK = re.compile(rf"^(?P<run>{RUN}\n+)?```(?P<language>\w+)\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL)
 _OUTPUT = re.compile(r"\n+```text\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_FILE = re.compile(r"# (\S+\.py)(, continued)?\n")
+_FILE = re.compile(r"# (\S+\.(?:py|toml))(, continued)?\n")
 
 
 def text_of(page: str) -> str:
@@ -27,8 +27,8 @@ def blocks(page: str, language: str = "python") -> list[str]:
 
 
 def save_files(page: str, directory: Path) -> None:
-    """Saves each Python block that begins with ``# name.py``."""
-    for block in blocks(page):
+    """Saves each block that begins with ``# name.py`` or ``# name.toml``."""
+    for block in blocks(page) + blocks(page, "toml"):
         _save(block, directory)
 
 
@@ -62,7 +62,7 @@ def shows(output: str, expected: str) -> bool:
 def follow(text: str, directory: Path) -> None:
     """Follows a page from top to bottom, as a reader would: saves its files and runs its marked commands."""
     for block in _BLOCK.finditer(text):
-        if block["language"] == "python":
+        if block["language"] in ("python", "toml"):
             _save(block["text"], directory)
         if block["run"]:
             assert block["language"] == "sh", f"{RUN} must stand before an sh block"
