@@ -56,13 +56,14 @@ ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
+.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench compare plots format lock clean
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
-	@echo 'make check        run ruff, mypy, pyright, import-linter and the check of the released API'
+	@echo 'make check        run ruff, mypy, pyright, import-linter, and the checks of the released API and the reference'
 	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
+	@echo 'make reference    write the generated pages of docs/reference again, from the code'
 	@echo 'make test         run the fast tests: each feature and guarantee, in a few minutes (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-core    run the fast and thorough tests of the core: entities, the cluster, the read model and the journal'
 	@echo 'make test-slow    run the thorough and slow tests: edge cases, real processes, PostgreSQL, browsers, sweeps'
@@ -202,11 +203,15 @@ check: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff format --check $(LINTED)
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m tests.compatibility.surface
+	$(BIN)/python -m docs._ext.reference --check
 	$(BIN)/python -m mypy
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 
 docs: $(VENV)/.ready-to-develop
 	$(BIN)/python -m sphinx --jobs auto --quiet --fail-on-warning --fresh-env --doctree-dir build/docs/doctrees docs build/docs/html
+
+reference: $(VENV)/.ready-to-develop
+	$(BIN)/python -m docs._ext.reference
 
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)
@@ -232,7 +237,7 @@ lock:
 	rm -rf build/lock
 
 clean:
-	rm -rf $(VENV) build dist docs/reference/api bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) build dist bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	find actorkit examples tests bench -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # Debian and Ubuntu keep ensurepip in the package python3-venv. Without it, pip comes from the package that ensurepip

@@ -1,6 +1,6 @@
-"""A Sphinx extension that generates the reference pages from the code.
+"""Generates documentation from the code. ``reference`` writes the committed pages, and this Sphinx extension the rest.
 
-A page marks the place with a comment, which plain Markdown viewers hide: ``<!-- generated: cli -->``, or
+A page marks the place with a comment, which plain Markdown viewers hide: ``<!-- generated: faults -->``, or
 ``<!-- include: ../CHANGELOG.md -->`` for a page that is kept outside docs/.
 """
 
@@ -12,16 +12,11 @@ from pathlib import Path
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 
-from docs._ext import api, cli, docstrings, links, log_events, metrics, settings, verification
+from docs._ext import links, verification
 
 _GENERATORS = {
-    "api": api.markdown,
-    "cli": cli.markdown,
     "faults": verification.faults_markdown,
     "guarantees": verification.guarantees_markdown,
-    "log_events": log_events.markdown,
-    "metrics": metrics.markdown,
-    "settings": settings.markdown,
 }
 _GENERATED = re.compile(r"^<!-- generated: (\w+) -->$", re.MULTILINE)
 
@@ -39,6 +34,8 @@ def _read(app: Sphinx, name: str, source: list[str]) -> None:
         text = links.for_the_site(source[0], page, Path(app.srcdir))
         if name.endswith("/index"):
             text += _contents(text, page.parent)
+        if name == "reference/api":
+            text += "\n```{toctree}\n:hidden:\n:glob:\n\napi/*\n```\n"
         source[0] = _GENERATED.sub(lambda found: _GENERATORS[found[1]](), text)
 
 
@@ -50,8 +47,6 @@ def _always_outdated(app: Sphinx, env: BuildEnvironment, *_: set[str]) -> list[s
 
 
 def setup(app: Sphinx) -> dict[str, bool]:
-    api.write_pages(Path(app.srcdir) / "reference" / "api")
-    docstrings.connect(app)
     app.connect("source-read", _read)
     app.connect("env-get-outdated", _always_outdated)
     return {"parallel_read_safe": True}

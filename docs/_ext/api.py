@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import ast
 import importlib
 import inspect
 import re
+import textwrap
 import warnings
 from collections.abc import Iterator
-from pathlib import Path
 from types import ModuleType
 
 import actorkit
-from actorkit.persistence.commands import Method
+from docs._ext import docstrings
 from docs._ext.library import prose, summary, table
+from docs._ext.source import Definition, Function, definitions, find
 from tests.compatibility.inventory import PUBLIC_MODULES
+
+_LINE_MAX = 110
+_RETURNED = (
+    "You get these objects from the API and never import them. For example, `self.context` in a handler is an "
+    "`EntityContext`, and `pool.reserve` is a `Method`."
+)
 
 
 def _modules() -> list[ModuleType]:
@@ -23,77 +31,212 @@ def _modules() -> list[ModuleType]:
 
 
 def markdown() -> str:
-    rows = [(f"[`{each.__name__}`](api/{each.__name__}.rst)", prose(summary(each))) for each in _modules()]
-    rows.append(("[Returned objects](api/returned.rst)", "Objects that you get from the API and never import."))
-    return table(("Module", "Contents"), rows) + "\n\n```{toctree}\n:hidden:\n:glob:\n\napi/*\n```"
+    rows = [(f"[`{each.__name__}`](api/{each.__name__}.md)", prose(summary(each))) for each in _modules()]
+    rows.append(("[Returned objects](api/returned.md)", "Objects that you get from the API and never import."))
+    return table(("Module", "Contents"), rows)
 
 
-def _entry(module: ModuleType, name: str, documented: dict[int, str]) -> str:
-    """A class or function that several modules export is documented once, under the first."""
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", DeprecationWarning)
-        value = getattr(module, name)
-    if any(each.category is DeprecationWarning and name in str(each.message) for each in caught):
-        return ""
-    if inspect.ismodule(value):
-        return ""
-    if not (inspect.isclass(value) or inspect.isroutine(value)) or getattr(value, "__name__", name) != name:
-        return f".. py:data:: {name}\n"
-    if (first := documented.setdefault(id(value), module.__name__)) != module.__name__:
-        return f".. py:data:: {name}\n   :no-index:\n\n   The same as :py:obj:`{first}.{name}`.\n"
-    if not inspect.isclass(value):
-        return f".. autofunction:: {name}\n"
-    if issubclass(value, BaseException):
-        return f".. autoexception:: {name}\n   :members:\n   :show-inheritance:\n"
-    entry = f".. autoclass:: {name}\n   :members:\n   :undoc-members:\n"
-    # The store's protocols and Limit inherit methods from classes that have no page.
-    if any(base.__module__ in ("actorkit.journal.parts", "actorkit.limits.control") for base in value.__bases__):
-        entry += "   :inherited-members: Protocol\n"
-    elif name == "PostgresJournal":
-        entry += "   :inherited-members: ComposedStore\n"
-    return entry
+def _decorators(definition: Definition) -> list[str]:
+    """Return the names of the decorators, without their modules and arguments."""
+    texts = (definition.text(each) for each in getattr(definition.node, "decorator_list", ()))
+    return [text.partition("(")[0].rpartition(".")[2] for text in texts]
 
 
-def _returned_types(cls: type) -> Iterator[type]:
-    """The library's classes that the public methods and properties of ``cls`` name in their return annotations."""
-    for name, member in vars(cls).items():
-        function = inspect.unwrap(member.fget if isinstance(member, property) else member)
-        if inspect.isfunction(function) and not name.startswith("_"):
-            for word in re.findall(r"\w+", str(function.__annotations__.get("return", ""))):
-                found = function.__globals__.get(word)
-                if inspect.isclass(found) and re.match(r"actorkit\.(?!_)", found.__module__):
-                    yield found
+def _parameter(function: Definition, argument: ast.arg, default: ast.expr | None, stars: str = "") -> str:
+    text = stars + argument.arg
+    if argument.annotation is not None:
+        text += f": {function.text(argument.annotation)}"
+    if default is not None:
+        text += f" = {function.text(default)}"
+    return text
 
 
-def _returned_page(documented: dict[int, str]) -> str:
-    exported = [value for name in actorkit.__all__ if inspect.isclass(value := getattr(actorkit, name))]
-    classes = {Method, *(found for cls in exported for found in _returned_types(cls) if id(found) not in documented)}
-    head = (
-        "Returned objects\n================\n\nYou get these objects from the API and never import them. For example, "
-        "``self.context`` in a handler is an ``EntityContext``, and ``pool.reserve`` is a ``Method``.\n"
-    )
-    ordered = sorted(classes, key=lambda cls: cls.__name__)
-    entries = (
-        f".. autoclass:: {cls.__module__}.{cls.__name__}()\n   :members:\n   :undoc-members:\n" for cls in ordered
-    )
-    return "\n".join((head, *entries))
+def _parameters(function: Definition) -> list[str]:
+    arguments = function.node.args
+    positional = [*arguments.posonlyargs, *arguments.args]
+    defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
+    texts = []
+    for argument, default in zip(positional, defaults, strict=True):
+        if argument.arg not in ("self", "cls") or argument is not positional[0] or function.node.col_offset == 0:
+            texts.append(_parameter(function, argument, default))
+        if texts and arguments.posonlyargs[-1:] == [argument]:
+            texts.append("/")
+    if arguments.vararg is not None:
+        texts.append(_parameter(function, arguments.vararg, None, "*"))
+    elif arguments.kwonlyargs:
+        texts.append("*")
+    for argument, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
+        texts.append(_parameter(function, argument, default))
+    if arguments.kwarg is not None:
+        texts.append(_parameter(function, arguments.kwarg, None, "**"))
+    return texts
 
 
-def write_pages(directory: Path) -> None:
-    """Writes only the pages that have changed, so that an incremental build stays quick."""
-    directory.mkdir(exist_ok=True)
-    documented: dict[int, str] = {}
-    pages: dict[Path, str] = {}
-    for module in _modules():
+def _call(start: str, parameters: list[str], end: str, *, wraps: bool) -> str:
+    line = f"{start}({', '.join(parameters)}){end}"
+    if len(line) <= _LINE_MAX or not wraps:
+        return line
+    lines = ["   "]
+    for parameter in parameters:
+        if len(lines[-1]) + len(parameter) > _LINE_MAX and lines[-1].strip():
+            lines.append("   ")
+        lines[-1] += f" {parameter},"
+    return "\n".join([f"{start}(", *lines, f"){end}"])
+
+
+def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str:
+    node = definition.node
+    if isinstance(node, ast.ClassDef):
+        bases = [text for text in map(definition.text, node.bases) if not text.startswith(("_", "Retired"))]
+        return f"class {name}({', '.join(bases)})" if bases else f"class {name}"
+    if not isinstance(node, Function):
+        text = f"{name}: {definition.text(node.annotation)}" if isinstance(node, ast.AnnAssign) else name
+        is_attribute = ast.unparse(getattr(node, "target", None) or node.targets[0]).startswith("self.")
+        if node.value is None or is_attribute or len(definition.text(node.value)) > _LINE_MAX:
+            return text
+        return f"{text} = {definition.text(node.value)}"
+    returns = "" if node.returns is None else definition.text(node.returns)
+    if {"property", "cached_property"} & set(_decorators(definition)):
+        return f"{name}: {returns}"
+    start = f"async {name}" if isinstance(node, ast.AsyncFunctionDef) else name
+    if {"classmethod", "staticmethod"} & set(_decorators(definition)):
+        start = f"static {start}"
+    for decorator, statement in (("asynccontextmanager", "async with"), ("contextmanager", "with")):
+        if decorator in _decorators(definition):
+            return _call(f"{statement} {name}", _parameters(definition), "", wraps=wraps)
+    return _call(start, _parameters(definition), returns and f" -> {returns}", wraps=wraps)
+
+
+def _shown(found: list[Definition]) -> list[Definition]:
+    """Return the overloads of a function, or else its first definition, which for a property is the getter."""
+    return [each for each in found if "overload" in _decorators(each)] or found[:1]
+
+
+def _doc(found: list[Definition]) -> str:
+    return docstrings.markdown(next((each.doc for each in reversed(found) if each.doc), ""))
+
+
+def _is_deprecated(found: list[Definition]) -> bool:
+    value = getattr(found[0].node, "value", None)
+    is_marked = value is not None and found[0].text(value).startswith(("DeprecatedConstant(", "RemovedAttribute("))
+    return is_marked or "deprecated" in _decorators(found[0])
+
+
+def _bases(cls: Definition) -> Iterator[Definition]:
+    for base in cls.node.bases:
+        for found in find(cls.module, cls.text(base).partition("[")[0]):
+            if isinstance(found.node, ast.ClassDef) and not found.node.name.startswith("Retired"):
+                yield found
+
+
+def _members(cls: Definition, exported: set[ast.stmt]) -> dict[str, list[Definition]]:
+    """Return the members of a class, with those of the base classes that have no entry of their own."""
+    members: dict[str, list[Definition]] = {}
+    for base in _bases(cls):
+        # The methods of these stores are documented once, in the protocols.
+        if base.node not in exported and base.node.name != "ComposedStore":
+            members |= _members(base, exported)
+    own = definitions(cls.module, cls.node.body)
+    for constructor in own.get("__init__", ()):
+        attributes = definitions(cls.module, constructor.node.body, "self")
+        members |= {name: found for name, found in attributes.items() if found[0].doc}
+    return members | own
+
+
+def _member(name: str, found: list[Definition]) -> str:
+    signatures = ", ".join(f"`{_signature(name, each)}`" for each in _shown(found))
+    first, _, rest = _doc(found).partition("\n")
+    line = f"- {signatures} — {first}" if first else f"- {signatures}"
+    return f"{line}\n{textwrap.indent(rest, '  ')}\n" if rest else line
+
+
+def _entry(name: str, found: list[Definition], exported: set[ast.stmt]) -> str:
+    signatures = [_signature(name, each, wraps=True) for each in _shown(found)]
+    parts = [_doc(found)]
+    if isinstance(found[0].node, ast.ClassDef):
+        members = _members(found[0], exported)
+        constructors = _shown(members.get("__init__", []))
+        signatures += [_call(name, _parameters(each), "", wraps=True) for each in constructors]
+        parts.append(_doc(members.get("__init__", [])))
+        public = [
+            _member(member, its)
+            for member, its in members.items()
+            if (member == "__call__" or not member.startswith(("_", "test_"))) and not _is_deprecated(its)
+        ]
+        if name.endswith("Settings") and not found[0].module.startswith("actorkit.testing"):
+            parts.append(f"[Settings](../settings.md#{name.lower()}) lists the fields.")
+        elif public:
+            parts += ["**Members**", "\n".join(public).rstrip()]
+    code = "\n".join(signatures)
+    if "\n" in code:
+        head = f"```py\n{code}\n```"
+    else:
+        head = f"`{code}`"
+    return "\n\n".join(filter(None, [f"## {name}", head, *parts]))
+
+
+def _exports(module: ModuleType) -> Iterator[tuple[str, list[Definition]]]:
+    for name in sorted(module.__all__, key=lambda name: (name.casefold(), name)):
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", DeprecationWarning)
+            value = getattr(module, name)
+        if any(each.category is DeprecationWarning and name in str(each.message) for each in caught):
+            continue
+        if not inspect.ismodule(value):
+            found = find(module.__name__, name) or find(getattr(value, "__module__", ""), name)
+            if not found or not _is_deprecated(found):
+                yield name, found
+
+
+def _returned_classes(exported: set[ast.stmt]) -> dict[str, list[Definition]]:
+    """Return the classes without an entry that the members of the top-level classes return."""
+    classes = {"Method": find("actorkit.persistence.commands", "Method")}
+    owners = (found[0] for _, found in _exports(actorkit) if found and isinstance(found[0].node, ast.ClassDef))
+    members = (each for cls in owners for each in definitions(cls.module, cls.node.body).items())
+    for member in (each for name, found in members if not name.startswith("_") for each in found):
+        returns = getattr(member.node, "returns", None)
+        if returns is None or _is_deprecated([member]):
+            continue
+        for word in re.findall(r"\w+", member.text(returns)):
+            found = find(member.module, word)
+            is_class = found and isinstance(found[0].node, ast.ClassDef) and found[0].node not in exported
+            if is_class and not word.startswith("_") and not found[0].module.startswith("actorkit._"):
+                classes[word] = found
+    return dict(sorted(classes.items()))
+
+
+def _package_of(value: object) -> str:
+    package = value.__module__.partition(".")[0]
+    assert package != "actorkit", f"The source of {value} was not found. Import it with a `from` statement."
+    return package
+
+
+def pages() -> dict[str, str]:
+    """Return the text of each page in docs/reference/api, by its name."""
+    exports = {module: list(_exports(module)) for module in _modules()}
+    exported = {found[0].node for names in exports.values() for _, found in names if found}
+    links: dict[ast.stmt, str] = {}
+    texts = {}
+    for module, names in exports.items():
         title = module.__name__
-        entries = (_entry(module, name, documented) for name in sorted(module.__all__, key=str.casefold))
-        head = f"{title}\n{'=' * len(title)}\n\n.. py:module:: {title}\n\n{summary(module)}\n"
-        pages[directory / f"{title}.rst"] = "\n".join((head, *entries))
-    pages[directory / "returned.rst"] = _returned_page(documented)
-    for stale in set(directory.glob("*.rst")) - pages.keys():
-        stale.unlink()
-    for path, page in pages.items():
-        # Listing every member in the table of contents would slow down the sidebar of every page.
-        text = f":tocdepth: 2\n\n{page}"
-        if not path.exists() or path.read_text(encoding="utf-8") != text:
-            path.write_text(text, encoding="utf-8")
+        entries: list[str] = []
+        headings: list[str] = []
+        elsewhere = []
+        for name, found in names:
+            # A class or function that several modules export is documented once, under the first.
+            if found and found[0].node in links:
+                elsewhere.append(f"[`{name}`]({links[found[0].node]})")
+                continue
+            # The anchor of `run` is #run-1, after that of `Run`.
+            earlier = headings.count(name.lower())
+            headings.append(name.lower())
+            if found:
+                links[found[0].node] = f"{title}.md#{name.lower()}" + (f"-{earlier}" if earlier else "")
+                entries.append(_entry(name, found, exported))
+            else:
+                entries.append(f"## {name}\n\nThe `{name}` of the package {_package_of(getattr(module, name))}.")
+        also = f"It also exports {', '.join(elsewhere)}." if elsewhere else ""
+        texts[title] = "\n\n".join(filter(None, [f"# {title}", prose(summary(module)), also, *entries]))
+    returned = (_entry(name, found, exported) for name, found in _returned_classes(exported).items())
+    texts["returned"] = "\n\n".join(["# Returned objects", _RETURNED, *returned])
+    return texts

@@ -1,19 +1,25 @@
-"""The command-line reference: the ``--help`` text of every command that is not hidden."""
+"""The command-line reference: every command that is not hidden. click's own layout varies between its versions."""
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterator
 
 import click
 
-from actorkit.cli.main import main
+from actorkit.cli.main import COMMANDS, main
+from docs._ext import docstrings
+from docs._ext.library import prose, table
 from examples.capacity_service.process.command_line import cli as demo
+
+_SHARED = ("--journal", "--config")
+"""The page explains these options once."""
 
 
 def commands(command: click.Command, name: str, parent: click.Context | None = None) -> Iterator[click.Context]:
     if parent is not None and parent.parent is None and name == "demo":
         command = demo  # `actorkit demo` passes its arguments on to the example
-    context = click.Context(command, parent, name, terminal_width=90, max_content_width=90)
+    context = click.Context(command, parent, name)
     yield context
     if isinstance(command, click.Group):
         for child_name in command.list_commands(context):
@@ -26,9 +32,63 @@ def name_of(context: click.Context) -> str:
     return f"{name_of(context.parent)} {context.info_name}" if context.parent else str(context.info_name)
 
 
+def _value(option: click.Option) -> str:
+    if option.is_flag:
+        return ""
+    if isinstance(option.type, click.Choice):
+        return " " + "|".join(map(str, option.type.choices))
+    if isinstance(option.type, click.types.IntParamType | click.types.FloatParamType):
+        return f" {option.metavar or 'N'}"
+    return f" {option.metavar or option.type.name.upper()}"
+
+
+def _row(option: click.Option) -> tuple[str, str]:
+    notes = [prose(option.help or "")]
+    default = option.show_default if isinstance(option.show_default, str) else option.default
+    if isinstance(default, str | int | float) and not option.is_flag and default != "":
+        notes.append(f"Default: `{default}`.")
+    if option.required:
+        notes.append("Required.")
+    if option.envvar:
+        notes.append(f"`{option.envvar if isinstance(option.envvar, str) else option.envvar[0]}`")
+    return f"`{', '.join([*option.opts, *option.secondary_opts])}{_value(option)}`", " ".join(notes)
+
+
+def _argument(argument: click.Parameter) -> str:
+    if argument.metavar is not None:
+        return argument.metavar
+    name = str(argument.name).upper() + "..." * (argument.nargs == -1)
+    return name if argument.required else f"[{name}]"
+
+
+def _section(context: click.Context) -> str:
+    command = context.command
+    name = name_of(context)
+    usage = [name, *(_argument(each) for each in command.params if isinstance(each, click.Argument))]
+    rows = []
+    repeated = []
+    of_nodes = [_row(each) for each in main.commands["node"].params if isinstance(each, click.Option)]
+    for option in command.params:
+        if not isinstance(option, click.Option) or option.hidden:
+            continue
+        row = _row(option)
+        if option.opts[0] in _SHARED and not name.startswith("actorkit demo"):
+            usage.append(f"[{row[0].strip('`')}]")
+        elif name == "actorkit worker" and row in of_nodes:
+            repeated.append(f"`{option.opts[0]}`")
+        else:
+            rows.append(row)
+    level = "##" if context.parent is None or context.parent.parent is None else "###"
+    text = inspect.cleandoc(command.help or "").replace("\b\n", "")
+    parts = [f"{level} {name}", f"`{' '.join(filter(None, usage))}`", docstrings.markdown(text)]
+    if rows:
+        parts.append(table(("Option", "Meaning"), rows))
+    if repeated:
+        parts.append(f"These options are those of [`actorkit node`](#actorkit-node): {', '.join(repeated)}.")
+    return "\n\n".join(parts)
+
+
 def markdown() -> str:
-    sections = []
-    for context in commands(main, "actorkit"):
-        level = "##" if context.parent is None or context.parent.parent is None else "###"
-        sections.append(f"{level} {name_of(context)}\n\n```text\n{context.get_help()}\n```")
-    return "\n\n".join(sections)
+    overview = [(f"[`{name}`](#actorkit-{name})", prose(purpose)) for name, (_, purpose) in COMMANDS.items()]
+    sections = [_section(each) for each in commands(main, "actorkit") if each.parent is not None]
+    return "\n\n".join(["## Commands", table(("Command", "Purpose"), overview), *sections])

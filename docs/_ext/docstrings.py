@@ -1,64 +1,60 @@
-"""Adjusts what autodoc and Napoleon make of the library's signatures and docstrings."""
+"""Converts a docstring, which is reStructuredText with ``Args:`` and other sections, to Markdown."""
 
 from __future__ import annotations
 
-import builtins
 import re
+import textwrap
+from collections.abc import Iterator
 
-from docutils import nodes
-from sphinx.addnodes import pending_xref
-from sphinx.application import Sphinx
+from docs._ext.library import prose
 
-from actorkit._util.deprecation import DeprecatedConstant, RemovedAttribute
-
-_COLON = "\ue000"
-_SETTINGS = re.compile(r"(?<==)(\s*\w+Settings)\(")
+_SECTION = re.compile(r"(Args|Attributes|Returns|Yields|Raises):")
+_ITEM = re.compile(r"(?:[-*]|\d+\.) ")
 
 
-def _hide_colons(app: Sphinx, what: str, name: str, obj: object, options: object, lines: list[str]) -> None:
-    """Napoleon would take the words before a colon in an attribute's first line for its type."""
-    if what in ("attribute", "data", "property") and lines:
-        lines[0] = lines[0].replace(":", _COLON)
+def _blocks(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each paragraph with the indented block that belongs to it."""
+    lines = text.splitlines()
+    while lines:
+        head = [lines.pop(0)]
+        is_section = _SECTION.fullmatch(head[0])
+        while head[0] and lines and lines[0] and not is_section:
+            head.append(lines.pop(0))
+        body = []
+        if is_section or head[-1].endswith("::"):
+            while lines and (not lines[0] or lines[0].startswith(" ")):
+                body.append(lines.pop(0))
+        if head[0]:
+            yield "\n".join(head), textwrap.dedent("\n".join(body)).strip("\n")
 
 
-def _restore_colons(app: Sphinx, what: str, name: str, obj: object, options: object, lines: list[str]) -> None:
-    lines[:] = [line.replace(_COLON, ":") for line in lines]
+def _section(title: str, body: str) -> str:
+    if title in ("Returns", "Yields"):
+        return f"**{title}:** {prose(body)}"
+    items = (each.partition(":") for each in re.split(r"\n(?=\S)", body))
+    prefix = "Raises " if title == "Raises" else ""
+    return "\n".join(f"- {prefix}`{name.strip('`')}`: {prose(text)}" for name, _, text in items)
 
 
-def _shorten_defaults(
-    app: Sphinx, what: str, name: str, obj: object, options: object, signature: str | None, returns: str | None
-) -> tuple[str, str | None] | None:
-    """Shows a default as ``SystemSettings()`` or ``exit_process``, instead of its ``repr``."""
-    if not signature:
-        return None
-    text, start = re.sub(r"<(?:function|class) '?([\w.]+)'?>", r"\1", signature), 0
-    while found := _SETTINGS.search(text, start):
-        start = end = found.end()
-        depth = 1
-        while depth:
-            depth += {"(": 1, ")": -1}.get(text[end], 0)
-            end += 1
-        text = text[:start] + text[end - 1 :]
-    return re.sub(r"=\s*<[^<>]*>", "= ...", text), returns
+def _paragraph(text: str) -> str:
+    lines = []
+    for part in re.split(rf"\n(?={_ITEM.pattern})", text):
+        item = _ITEM.match(part)
+        marker = item[0] if item else ""
+        lines.append(marker + prose(part.removeprefix(marker)))
+    return "\n".join(lines)
 
 
-def _skip(app: Sphinx, what: str, name: str, obj: object, skip: bool, options: object) -> bool | None:
-    """Leaves out deprecated members, and the tests of the store contract."""
-    function = obj.fget if isinstance(obj, property) else getattr(obj, "__func__", obj)
-    deprecated = hasattr(function, "__deprecated__") or isinstance(obj, DeprecatedConstant | RemovedAttribute)
-    return True if deprecated or name.startswith("test_") else None
-
-
-def _unlink_builtins(app: Sphinx, document: nodes.document) -> None:
-    """Sphinx would link the annotation ``type`` to some attribute of that name."""
-    for reference in list(document.findall(pending_xref)):
-        if reference.get("refdomain") == "py" and hasattr(builtins, reference["reftarget"]):
-            reference.replace_self(reference.children)
-
-
-def connect(app: Sphinx) -> None:
-    app.connect("autodoc-process-docstring", _hide_colons, priority=100)
-    app.connect("autodoc-process-docstring", _restore_colons, priority=900)
-    app.connect("autodoc-process-signature", _shorten_defaults)
-    app.connect("autodoc-skip-member", _skip)
-    app.connect("doctree-read", _unlink_builtins)
+def markdown(docstring: str) -> str:
+    parts = []
+    for head, body in _blocks(docstring):
+        section = _SECTION.fullmatch(head)
+        if section:
+            parts.append(_section(section[1], body))
+        elif head.endswith("::"):
+            if head != "::":
+                parts.append(_paragraph(head.removesuffix(":")))
+            parts.append(f"```py\n{body}\n```")
+        else:
+            parts.append(_paragraph(head))
+    return "\n\n".join(parts)

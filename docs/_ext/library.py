@@ -36,9 +36,13 @@ def summary(documented: object) -> str:
 def prose(text: str) -> str:
     """Converts a docstring or help text to one line of Markdown."""
     parts = re.split(r"(`[^`]+`)", " ".join(text.replace("``", "`").split()))
-    return "".join(
-        part if part.startswith("`") else re.sub(r"([<*\[\\])|(?<!\w)(_)", r"\\\g<0>", part) for part in parts
-    )
+    return "".join(part if part.startswith("`") else _escaped(part) for part in parts)
+
+
+def _escaped(text: str) -> str:
+    """Escapes markup, except the *emphasis* of one word, which means the same in both formats."""
+    escaped = re.sub(r"([<*\[\\])|(?<!\w)(_)", r"\\\g<0>", text)
+    return re.sub(r"\\\*(\w+)\\\*", r"*\1*", escaped)
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from actorkit import SystemSettings
+from actorkit.cli.member_config import setting_groups
 from docs._ext.library import modules, prose, summary, table
 
 
@@ -47,7 +48,7 @@ def shown(name: str, value: object) -> str:
     return f"{value:,}" if isinstance(value, int | float) else f"`{type(value).__name__}()`"
 
 
-def _sections(cls: type, path: str, seen: set[type]) -> Iterator[str]:
+def _sections(cls: type, path: str, key: str, seen: set[type]) -> Iterator[str]:
     if cls in seen:
         return
     seen.add(cls)
@@ -55,24 +56,28 @@ def _sections(cls: type, path: str, seen: set[type]) -> Iterator[str]:
     for name, written, text in _fields(cls):
         default = _default(cls, name)
         if _is_settings(type(default)):
-            nested.append((type(default), f"{path or cls.__name__}.{name}"))
-            text = text or f"See [{type(default).__name__}](#{type(default).__name__.lower()})."
+            nested.append((type(default), f"{path or cls.__name__}.{name}", f"{key}.{name}".lstrip(".")))
+            text = f"{prose(text)} See [{type(default).__name__}](#{type(default).__name__.lower()}).".lstrip()
         else:
             text = prose(text)
         rows.append((f"`{name}`", shown(name, default) if written else "required", text))
     module = "actorkit" if cls is SystemSettings else cls.__module__
     place = f" It is the value of `{path}`." if path else ""
+    if key:
+        place += f" In the file, its table is `[{key}]`."
     yield f"## {cls.__name__}\n\n{prose(summary(cls))}\n\nImport it from `{module}`.{place}"
     yield table(("Setting", "Default", "Meaning"), rows)
-    for each, its_path in nested:
-        yield from _sections(each, its_path, seen)
+    for each, its_path, its_key in nested:
+        yield from _sections(each, its_path, its_key, seen)
 
 
 def markdown() -> str:
     seen: set[type] = set()
-    parts = list(_sections(SystemSettings, "", seen))
+    parts = []
+    for key, group in setting_groups(with_projection=True):
+        parts += _sections(type(group), "", ".".join(key), seen)
     for module in modules():
         for cls in list(vars(module).values()):
             if _is_settings(cls) and cls.__module__ == module.__name__:
-                parts += _sections(cls, "", seen)
+                parts += _sections(cls, "", "", seen)
     return "\n\n".join(parts)

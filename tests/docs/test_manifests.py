@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import subprocess
@@ -14,17 +15,18 @@ from typing import Any
 import pytest
 import yaml
 
-from actorkit import SystemSettings
+from actorkit import ActorSystem, SystemSettings
 from actorkit.sharding.placement import place
 from examples.capacity_service.process.command_line import cli
 from tests.docs.pages import blocks
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
 PROJECT = Path(__file__).parents[2]
 MANIFEST = list(yaml.safe_load_all((PROJECT / "deploy" / "kubernetes.yaml").read_text()))
 COMPOSE = yaml.safe_load((PROJECT / "deploy" / "compose.yaml").read_text())
-BLOCKS = [*blocks("how-to/run-a-cluster.md"), *blocks("how-to/messages-and-reminders.md")]
+BLOCKS = blocks("how-to/messages-and-reminders.md")
 OPTIONS = {option for param in cli.commands["node"].params for option in param.opts}
 DEPLOY_GUIDE = (PROJECT / "docs" / "how-to" / "deploy-without-downtime.md").read_text()
 DEPLOYMENTS = {
@@ -139,9 +141,19 @@ def test_shards_move_as_often_as_the_guide_says(nodes: int, column: int) -> None
         assert moves == pytest.approx(float(row[column]), abs=0.1)
 
 
-def test_the_program_that_hears_of_members_runs_as_written(tmp_path: Path) -> None:
-    [block] = [block for block in BLOCKS if "follow_members" in block]
-    assert "['n1', 'n2']" in output_of(block, tmp_path).splitlines()
+async def test_a_node_follows_the_members_until_it_stops(tmp_path: Path) -> None:
+    seen = []
+
+    async def watch(system: ActorSystem) -> None:
+        async for members in system.follow_members():
+            seen.append(sorted(member.node.name for member in members))  # noqa: PERF401
+
+    journal = f"sqlite:///{tmp_path}/members.db"
+    async with ActorSystem(journal, name="n1") as first:
+        watching = asyncio.create_task(watch(first))
+        async with ActorSystem(journal, name="n2"):
+            await until(lambda: ["n1", "n2"] in seen)
+    await watching
 
 
 @pytest.mark.slow

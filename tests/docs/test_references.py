@@ -7,6 +7,7 @@ import dataclasses
 import re
 from typing import get_args
 
+import click
 import msgspec
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -14,12 +15,12 @@ from prometheus_client import CollectorRegistry, generate_latest
 import actorkit
 from actorkit import ActorSystem, SystemSettings
 from actorkit._util.retired_settings import retired_defaults
-from actorkit.cli.main import COMMANDS, main
+from actorkit.cli.main import main
 from actorkit.journal.records import Feature
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
-from docs._ext import api, cli, log_events, metrics, settings, verification
+from docs._ext import api, cli, log_events, metrics, reference, settings, verification
 from tests.compatibility.history import COMMITS
 from tests.compatibility.inventory import PUBLIC_MODULES
 from tests.docs.pages import DOCS, PROJECT
@@ -27,8 +28,10 @@ from tests.docs.pages import DOCS, PROJECT
 pytestmark = pytest.mark.slow
 
 PAGES = [PROJECT / "README.md", *PROJECT.glob("examples/*/README.md"), *DOCS.rglob("*.md")]
-CURRENT = {page: page.read_text() for page in PAGES if not page.name.startswith("upgrade-")}
-"""The upgrade guides are left out, because they name what was removed."""
+CURRENT = {
+    page: page.read_text().partition(reference.MARK)[0] for page in PAGES if not page.name.startswith("upgrade-")
+}
+"""The text that is written by hand. The upgrade guides are left out, because they name what was removed."""
 
 
 def defaults(of):
@@ -105,11 +108,29 @@ def test_releases_are_named_by_version_and_installed_from_a_clone():
     assert {*COMMITS, actorkit.__version__} <= set(dated)
 
 
-def test_every_public_module_has_a_page(tmp_path):
-    api.write_pages(tmp_path)
-    assert sorted(page.stem for page in tmp_path.iterdir()) == sorted([*PUBLIC_MODULES, "returned"])
-    assert ".EntityContext()\n" in (tmp_path / "returned.rst").read_text()
-    assert ".. autoclass:: ActorSystem\n" in (tmp_path / "actorkit.rst").read_text()
+def test_every_public_name_is_on_its_modules_page():
+    pages = api.pages()
+    assert sorted(pages) == sorted([*PUBLIC_MODULES, "returned"])
+    for name in actorkit.__all__:
+        assert f"\n## {name}\n" in pages["actorkit"], name
+    assert "\n## EntityContext\n" in pages["returned"]
+    assert "- `async leave(*, after_s: float = 0.0) -> None` — Hand off all shards" in pages["actorkit"]
+    assert "  - `after_s`: Seconds to wait" in pages["actorkit"]
+    assert "own_all_shards" not in pages["actorkit"], "it is deprecated"
+    assert "[`Rejected`](actorkit.md#rejected)" in pages["actorkit.errors"]
+    assert [name for name, text in pages.items() if str(PROJECT) in text or " at 0x" in text] == []
+
+
+def test_the_check_finds_each_kind_of_stale_page_and_the_command_corrects_it(tmp_path):
+    texts = {tmp_path / "api" / f"{name}.md": "new" for name in ("current", "edited", "missing")}
+    (tmp_path / "api").mkdir()
+    for name, text in {"current": "new", "edited": "old", "removed": "old"}.items():
+        (tmp_path / "api" / f"{name}.md").write_text(text)
+    for writes in (False, True):
+        differing = reference.update(tmp_path, texts, writes=writes)
+        assert [page.stem for page in differing] == ["edited", "missing", "removed"]
+    assert {page: page.read_text() for page in tmp_path.glob("api/*")} == texts
+    assert reference.update(tmp_path, texts, writes=False) == []
 
 
 def test_every_command_and_option_that_a_page_uses_exists():
@@ -154,17 +175,11 @@ def test_the_rollback_table_lists_every_feature_that_marks_a_journal():
     assert sorted(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)) == sorted(get_args(Feature))
 
 
-def test_the_command_line_page_names_every_command_without_the_site():
-    rows = re.findall(r"^\| `([\w-]+)` \| (.*?) \|(.*)\|$", CURRENT[DOCS / "reference" / "cli.md"], re.MULTILINE)
-    assert {name: purpose for name, purpose, _ in rows} == {name: purpose for name, (_, purpose) in COMMANDS.items()}
-    listed = {f"actorkit {name} {each}" for name, _, cell in rows for each in re.findall(r"`([\w-]+)`", cell)}
-    names = {cli.name_of(context) for context in cli.commands(main, "actorkit")}
-    assert listed == {name for name in names if len(name.split()) == 3}
-
-
-def test_the_settings_page_links_to_every_class_without_the_site():
-    page = DOCS / "reference" / "settings.md"
-    linked = dict(re.findall(r"^\| \[`(\w+)`\]\((.*?)\)", CURRENT[page], re.MULTILINE))
-    assert linked.keys() == set(re.findall(r"^## (\w+)$", settings.markdown(), re.MULTILINE))
-    for name, source in linked.items():
-        assert re.search(rf"^class {name}\b", (page.parent / source).read_text(), re.MULTILINE), name
+def test_every_command_and_option_is_listed():
+    sections = dict(re.findall(r"^###? (actorkit .*?)\n(.*?)(?=^##|\Z)", cli.markdown(), re.MULTILINE | re.DOTALL))
+    for context in list(cli.commands(main, "actorkit"))[1:]:
+        section = sections[cli.name_of(context)]
+        options = [each for each in context.command.params if isinstance(each, click.Option) and not each.hidden]
+        assert [each.opts[0] for each in options if each.opts[0] not in section] == []
+    assert "| `--grace-s N` |" in sections["actorkit node"]
+    assert "Default: `25.0`. `ACTORKIT_GRACE_S` |" in sections["actorkit node"]
