@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 if TYPE_CHECKING:
-    from actorkit import Event, PersistentActor
+    from actorkit import Event, PersistentActor, State
     from actorkit.testing import ActorSystems, SimulatedClusters
     from actorkit.testing.tables import TableRows
 
@@ -186,7 +186,7 @@ def _only_world(request: pytest.FixtureRequest, runner: ActorSystems | Simulated
 @pytest.fixture
 def golden_events(
     request: pytest.FixtureRequest,
-) -> Callable[[type[PersistentActor[Any, Any]], str, Sequence[Event]], None]:
+) -> Callable[[type[PersistentActor[Any, Any]], str, Sequence[Event | State]], None]:
     """Holds an entity class to its golden file: ``golden_events(Pool, "golden/pool.json", [Created(10), ...])``.
 
     The path is relative to the test's module. See ``actorkit.testing.golden_events``.
@@ -195,7 +195,7 @@ def golden_events(
 
     directory, update = request.path.parent, bool(_option(request.config, "golden-update"))
 
-    def golden_events(actor: type[PersistentActor[Any, Any]], path: str, history: Sequence[Event]) -> None:
+    def golden_events(actor: type[PersistentActor[Any, Any]], path: str, history: Sequence[Event | State]) -> None:
         __tracebackhide__ = True
         check(actor, directory / path, history, update=update)
 

@@ -23,8 +23,9 @@ from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.schedules import SchedulePlan
+from actorkit.sharded import ShardedActor
+from actorkit.sharded.declaration import addressable_type_of
 from actorkit.testing.checkers import (
     History,
     Model,
@@ -49,7 +50,7 @@ from actorkit.workflow.per_node.answer_watcher import stored_answer
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-A = TypeVar("A", bound=PersistentActor[Any, Any])
+A = TypeVar("A", bound=PersistentActor[Any, Any] | ShardedActor)
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -78,7 +79,7 @@ class SimulatedClient(Follower):
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to the entity or run of `cls` with this `id`, like `ActorSystem.get`."""
+        """Returns a reference to the entity, sharded actor or run of `cls` with this `id`, like `ActorSystem.get`."""
         if self._world is not None and any(node.program for node in self._world.nodes):
             raise TypeError(
                 "This cluster runs releases, so a call must say which one makes it: "
@@ -86,7 +87,7 @@ class SimulatedClient(Follower):
             )
         if not isinstance(cls, type):
             return addressed(cls).reference(self, id)
-        declared = entity_type_of(cls)
+        declared = addressable_type_of(cls)
         return EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers)
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
@@ -150,7 +151,7 @@ class SimulatedCluster:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to the entity or run of `cls` with this `id`. The client `test` makes its calls."""
+        """Returns a reference to the entity, sharded actor or run of `cls` with this `id`, for the client `test`."""
         return self._test.get(cls, id)
 
     atomically = ATOMICALLY_METHOD
@@ -408,7 +409,7 @@ class SimulatedClusters:
 
     async def __call__(
         self,
-        *entities: type[PersistentActor[Any, Any]] | Release,
+        *entities: type[PersistentActor[Any, Any] | ShardedActor] | Release,
         nodes: int = 1,
         settings: SystemSettings = SystemSettings(),  # noqa: B008 - frozen
         shards: int = 8,
@@ -422,7 +423,7 @@ class SimulatedClusters:
         """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
 
         Args:
-            *entities: The entity classes, or one `Release`.
+            *entities: The classes of entities and sharded actors, or one `Release`.
             nodes: The number of nodes.
             settings: The settings of each node.
             shards: The number of shards.

@@ -13,21 +13,23 @@ Every part of a sentence is a value: it can be kept in a variable and continued 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
 from actorkit._util.deprecation import DeprecatedName, RemovedAttribute, RemovedName, deprecated, deprecated_names
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Settlement, StoredEvent
+from actorkit.journal.protocols import NewEvent, Settlement, StoredEvent
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.state import State
+from actorkit.persistence.state_records import StateType
+from actorkit.sharded import ShardedActor
 from actorkit.testing.foldings import fold
 from actorkit.testing.outcomes import Expectations
 from actorkit.testing.rehearsal import Setting, rehearse
@@ -156,7 +158,11 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
             return self.and_when_due(name)
 
 
-def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]:
+@overload
+def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]: ...
+@overload
+def given(actor: Declares[A, S, Never], state: S, /, *, id: str = "id", at: int = START_US) -> Given[A, S, Never]: ...
+def given(actor: Any, /, *events: Event | State, id: str = "id", at: int = START_US) -> Given[Any, Any, Any]:
     """Starts a test of one entity, without an event loop or a journal.
 
     ::
@@ -165,7 +171,8 @@ def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int =
 
     Args:
         actor: The entity class.
-        *events: The entity's history. The events are serialized and applied as in a recovery.
+        *events: The entity's history. The events are serialized and applied as in a recovery. For a
+            `StateActor`, pass its state instead: `given(Counter, Count(total=3))`.
         id: The entity's id.
         at: The time of the events, in microseconds since 1970 UTC. Defaults to 2026-01-01.
 
@@ -173,21 +180,41 @@ def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int =
         The entity, ready for `when`.
 
     Raises:
-        DeclarationError: The class does not declare an event.
+        DeclarationError: The class is not an entity, or does not declare an event.
         UndecodableEvent: An event cannot be applied to the state before it.
     """
+    if isinstance(actor, type) and issubclass(actor, ShardedActor):
+        raise DeclarationError(
+            f"{actor.__qualname__} is a ShardedActor, whose handlers need an event loop. Test it with the fixture "
+            "actor_system, which runs on virtual time."
+        )
     entity_type = entity_type_of(cast("type[Any]", actor))
     history: list[StoredEvent] = []
-    for sequence, event in enumerate(events, 1):
+    for sequence, record in enumerate(_records_of(entity_type, events), 1):
+        history.append((sequence, record.type, record.version, record.payload, at))
+    pid = PersistenceId.checked(entity_type.name, id)
+    fold(entity_type, str(pid), history)
+    return Given(Setting(entity_type=entity_type, pid=pid, time_us=at, history=tuple(history)))
+
+
+def _records_of(entity_type: EntityType, given: Sequence[object]) -> list[NewEvent]:
+    if isinstance(entity_type, StateType):
+        states = [each for each in given if isinstance(each, entity_type.state)]
+        if len(given) > 1 or len(states) < len(given):
+            raise DeclarationError(
+                f"{entity_type.name} is a StateActor, which has no history. Give it one instance of "
+                f"{entity_type.state.__qualname__}, or nothing."
+            )
+        return [entity_type.record_of(state) for state in states]
+    records: list[NewEvent] = []
+    for event in given:
         if not isinstance(event, Event):
             raise DeclarationError(
                 f"{event!r} is not an event. Give the history of {entity_type.name} as event instances."
             )
         payload, _ = entity_type.codec.encode(event)
-        history.append((sequence, event.event_name, event.event_version, payload, at))
-    pid = PersistenceId.checked(entity_type.name, id)
-    fold(entity_type, str(pid), history)
-    return Given(Setting(entity_type=entity_type, pid=pid, time_us=at, history=tuple(history)))
+        records.append(NewEvent(event.event_name, event.event_version, payload))
+    return records
 
 
 if not TYPE_CHECKING:

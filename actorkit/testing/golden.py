@@ -14,14 +14,16 @@ from __future__ import annotations
 import codecs
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
-from actorkit.errors import EventError
+from actorkit.errors import DeclarationError, EventError
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.state import State
+from actorkit.persistence.state_records import StateType
 from actorkit.serialization import models
 from actorkit.testing.rendering import shown
 
@@ -75,14 +77,15 @@ class GoldenFile(msgspec.Struct):
 
 
 def golden_events(
-    actor: type[PersistentActor[Any, Any]], path: Path | str, history: Sequence[Event], *, update: bool = False
+    actor: type[PersistentActor[Any, Any]], path: Path | str, history: Sequence[Event | State], *, update: bool = False
 ) -> None:
     """Checks that the events in a golden file can still be read, and still give the same state.
 
     Args:
         actor: The entity class.
         path: The golden file. Commit it to version control.
-        history: An example history that contains each of the class's events at least once.
+        history: An example history that contains each of the class's events at least once. For a
+            `StateActor`, one or more example states.
         update: Add `history` to the file if the file lacks a current event or event version.
 
     Raises:
@@ -91,6 +94,7 @@ def golden_events(
     __tracebackhide__ = True
     path = Path(path)
     entity_type = entity_type_of(actor)
+    kinds = {_kind_of(entity_type, each) for each in history}
     file = _read(path, entity_type)
     check = _Check(entity_type, str(path))
     for number, known in enumerate(file.histories, 1):
@@ -101,7 +105,7 @@ def golden_events(
             f"Keep the stored name, as in class {actor.__name__}(..., name={file.entity!r}).",
         )
     missing = _emitted(entity_type) - {(event.name, event.version) for each in file.histories for event in each.events}
-    lacking = missing - {(event.event_name, event.event_version) for event in history}
+    lacking = missing - kinds
     if lacking:
         check.problem(
             f"the test's history has no {_named(lacking)}",
@@ -151,7 +155,7 @@ class _Check:
                 self.problem(f"{where}: {error.why}", _READ_OLD if stored.name in entity_type.codec.by_name else _KEEP)
                 continue
             self._event(where, stored, event)
-            if len(self._problems) > before:
+            if len(self._problems) > before or entity_type.keeps_state:
                 continue
             try:
                 entity_type.appliers[type(event)](state, event)
@@ -164,7 +168,7 @@ class _Check:
             self._state(f"history {number}", known.state, state)
 
     def _event(self, where: str, stored: GoldenEvent, event: Event) -> None:
-        today = event.event_version
+        _, today = _kind_of(self._entity_type, event)
         known = stored.reads_as.get(str(today))
         if known is None:
             self.unrecorded.append(f"{where} is upcast to version {today}, and the result has not been reviewed yet")
@@ -203,7 +207,22 @@ def _changes(known: Mapping[str, Any], today: Mapping[str, Any], ignored: Sequen
             yield f"its field {name!r} was read as {shown(value)}, and is now {shown(today[name])}", False
 
 
+def _kind_of(entity_type: EntityType, example: Event | State) -> tuple[str, int]:
+    """The name and the version under which today's program stores an event, or the state of a ``StateActor``."""
+    if isinstance(entity_type, StateType):
+        if not isinstance(example, entity_type.state):
+            raise DeclarationError(
+                f"{entity_type.name} is a StateActor. Give instances of {entity_type.state.__qualname__} as examples."
+            )
+        return entity_type.record.event_name, entity_type.record.event_version
+    if not isinstance(example, Event):
+        raise DeclarationError(f"{example!r} is not an event. Give the history of {entity_type.name} as events.")
+    return example.event_name, example.event_version
+
+
 def _emitted(entity_type: EntityType) -> set[tuple[str, int]]:
+    if isinstance(entity_type, StateType):
+        return {(entity_type.record.event_name, entity_type.record.event_version)}
     return {(event.event_name, event.event_version) for event in entity_type.events}
 
 
@@ -225,18 +244,32 @@ def _read(path: Path, entity_type: EntityType) -> GoldenFile:
         raise AssertionError(f"{path} is not a valid golden file: {error}. Restore it from version control.") from error
 
 
-def _update(path: Path, file: GoldenFile, entity_type: EntityType, history: Sequence[Event]) -> None:
+def _update(path: Path, file: GoldenFile, entity_type: EntityType, history: Sequence[Event | State]) -> None:
     changed = bool(history)
     for stored in (event for each in file.histories for event in each.events):
         event: Event = entity_type.codec.decode(stored.name, stored.version, bytes.fromhex(stored.payload))
-        if str(event.event_version) not in stored.reads_as:
-            stored.reads_as[str(event.event_version)] = _members(event)
+        _, version = _kind_of(entity_type, event)
+        if str(version) not in stored.reads_as:
+            stored.reads_as[str(version)] = _members(event)
             changed = True
-    if history:
-        file.histories.append(_recorded(entity_type, history))
+    if history and isinstance(entity_type, StateType):
+        file.histories.append(_recorded_states(entity_type, cast("Sequence[State]", history)))
+    elif history:
+        file.histories.append(_recorded(entity_type, cast("Sequence[Event]", history)))
     if changed:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(msgspec.json.format(msgspec.json.encode(file), indent=2) + b"\n")
+
+
+def _recorded_states(entity_type: StateType, states: Sequence[State]) -> GoldenHistory:
+    records: list[GoldenEvent] = []
+    for state in states:
+        record = entity_type.record_of(state)
+        reads_as = {
+            str(record.version): _members(entity_type.codec.decode(record.type, record.version, record.payload))
+        }
+        records.append(GoldenEvent(record.type, record.version, record.payload.hex(), reads_as))
+    return GoldenHistory(records, None)
 
 
 def _recorded(entity_type: EntityType, history: Sequence[Event]) -> GoldenHistory:

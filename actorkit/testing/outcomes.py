@@ -39,6 +39,7 @@ class Expectations(Generic[A, S, E, R]):
     def events(self) -> tuple[E, ...]:
         """The emitted events, as they would be stored."""
         __tracebackhide__ = True
+        self._must_have_events()
         self._must_have_succeeded()
         return cast("tuple[E, ...]", self._did.emitted)
 
@@ -71,6 +72,7 @@ class Expectations(Generic[A, S, E, R]):
             *expected: Each is an event that must be equal, or an event class that matches any instance.
         """
         __tracebackhide__ = True
+        self._must_have_events()
         self._must_have_succeeded()
         declared = self._before.entity_type.events
         for wanted in expected:
@@ -260,6 +262,11 @@ class Expectations(Generic[A, S, E, R]):
 
     # ------------------------------------------------------------------------------------------------------ messages
 
+    def _must_have_events(self) -> None:
+        __tracebackhide__ = True
+        if self._before.entity_type.keeps_state:
+            raise self._unlike("a StateActor has no events. Check its state with state_equals(...) or state(...).")
+
     def _must_have_succeeded(self) -> None:
         __tracebackhide__ = True
         did = self._did
@@ -288,6 +295,8 @@ class Expectations(Generic[A, S, E, R]):
         """Tells what the call did, as the message of a failed test."""
         before = sum(name != "" for _, name, *_ in self._before.history)
         history = f"after {before} event{'s' if before != 1 else ''}" if before else "new"
+        if before and self._before.entity_type.keeps_state:
+            history = "with a stored state"
         lines = [f"{self._before.pid} ({history}), {told(self._did.call)}:", indented(what)]
         if self._did.error is None and "the state" not in what:
             lines += ["  the state afterwards:" if self._did.emitted else "  the state:", indented(self._state())]

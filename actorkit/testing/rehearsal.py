@@ -25,6 +25,7 @@ from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.events import Event
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.records import decode_stored_call
+from actorkit.persistence.state_records import StateType
 from actorkit.persistence.stream_starts import DELETED
 from actorkit.testing.foldings import check_foldings, fold
 from actorkit.testing.requests import told
@@ -171,6 +172,8 @@ class _RehearsedEntity:
         self.sequence = len(setting.history)
         self.checks: ChangeChecks | None = None
         """No call is watched, because ``check_foldings`` compares the whole state."""
+        self.newer_fields: Any = None
+        self.actor: Any = None
         self.ids = list(setting.ids)
         self.ids_made = setting.ids_made
 
@@ -198,6 +201,7 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
     entity = _RehearsedEntity(setting)
     actor = setting.entity_type.cls()
     actor.attach(entity)
+    entity.actor = actor
     decision = logs.here.decision = Decision(entity, call, setting.now_us, settles)
     try:
         decision.run(actor)
@@ -210,7 +214,11 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
     # it did to the state live on.
     lives_on = decision.error is None or (isinstance(decision.error, Rejected) and not decision.events)
     live = entity.state if lives_on else None
-    state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call))
+    if entity.entity_type.keeps_state:
+        # The handler's wrapper has already checked that the state in memory is the stored one.
+        state = fold(entity.entity_type, entity.stream, after.history)
+    else:
+        state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call))
     after = msgspec.structs.replace(after, ids=tuple(entity.ids), ids_made=entity.ids_made)
     return Rehearsed(decision=decision, state=state, actor=actor, after=after)
 
@@ -219,7 +227,10 @@ def _unfit(decision: Decision, actor: Any) -> HandlerFailed | None:
     """Finds what is wrong with what a handler gives, though it has not failed: others would insist on it."""
     if decision.has_decided and decision.events[-1:] != [DELETED]:
         try:
-            for view in decision.entity.entity_type.published.values():
+            entity_type = decision.entity.entity_type
+            for view in entity_type.published.values():
+                if isinstance(entity_type, StateType):
+                    entity_type.shown(decision.entity, view)
                 view.shown(actor, strictly=True)
         except Exception as error:  # noqa: BLE001 - a published method may raise anything
             return decision.failure(error)

@@ -17,6 +17,7 @@ from actorkit._util import program
 from actorkit.diff.revision import locate
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.actor import PersistentActor
+from actorkit.sharded.registry import sharded_types
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.programs import SeparateProgram, count_as_application, is_from_library, is_installed
 
@@ -54,7 +55,8 @@ class Release:
         self.__program__ = SeparateProgram([*folders, *sys.path])
         with self.__program__.resumed():
             self._modules = [self._import(name, folders) for name in modules]
-            self.__entities__ = tuple(dict.fromkeys(_entities_below(PersistentActor)))
+            sharded = [each.cls for each in sharded_types(()) if not is_from_library(each.cls)]
+            self.__entities__ = tuple(dict.fromkeys([*_entities_below(PersistentActor), *sharded]))
 
     def __getattr__(self, name: str) -> Any:
         """Returns the object with this `name` in the first of the release's modules that has one."""

@@ -24,6 +24,7 @@ from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.schedules import SchedulePlan
+from actorkit.sharded import ShardedActor
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
@@ -83,7 +84,7 @@ class ActorSystems:
 
     async def __call__(
         self,
-        *entities: type[PersistentActor[Any, Any]],
+        *entities: type[PersistentActor[Any, Any] | ShardedActor],
         journal: Store | None = None,
         settings: SystemSettings = ALONE,
         shards: int = _SHARDS,
@@ -95,7 +96,7 @@ class ActorSystems:
         """Starts a system, which is stopped when the test ends.
 
         Args:
-            *entities: The entity classes.
+            *entities: The classes of entities and sharded actors.
             journal: Defaults to a new in-memory journal. Pass the `store` of a stopped system to simulate a restart.
             settings: The system's settings.
             shards: The number of shards.

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from actorkit import PersistentActor
+from actorkit import PersistentActor, ShardedActor
 from actorkit._util import program
 
 _PROJECT = Path(__file__).parents[2]
@@ -51,7 +51,7 @@ def classes_of(test_file: Path) -> Iterator[None]:
 
 
 def _living() -> list[type[Any]]:
-    found = PersistentActor.__subclasses__()
+    found = [*PersistentActor.__subclasses__(), *ShardedActor.__subclasses__()]
     for cls in found:
         found += cls.__subclasses__()
     return found
@@ -65,7 +65,7 @@ def _collect_leftovers() -> None:
     gc.collect()
     # Some tests define a second class with the name of the shared ``Account``, which one collection may not free.
     # No collection frees a module's own class, so those do not count.
-    local = (cls.entity_type for cls in _living() if "<locals>" in cls.__qualname__)
+    local = (getattr(cls, "entity_type", None) for cls in _living() if "<locals>" in cls.__qualname__)
     has_twin = any(declared is not None and declared.name == "account" for declared in local)
     if not has_twin and _known.keys() >= set(map(id, _living())):
         # No leftover class is frozen with the rest, and the next collection takes milliseconds again.

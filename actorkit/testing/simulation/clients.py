@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import msgspec
 
 from actorkit.errors import (
+    ActorFailed,
     ActorkitError,
     CallError,
     HandlerFailed,
@@ -26,8 +27,9 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import EntityReference
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, encode_outcome, encode_rejection
+from actorkit.sharded import ShardedActor
+from actorkit.sharded.declaration import addressable_type_of
 from actorkit.testing.simulation.network import Network
 from actorkit.testing.simulation.process import Process
 from actorkit.transactions.api import atomically
@@ -37,13 +39,14 @@ if TYPE_CHECKING:
     from actorkit.testing.simulation.loop import SimulatedLoop
 
 
-A = TypeVar("A", bound=PersistentActor[Any, Any])
+A = TypeVar("A", bound=PersistentActor[Any, Any] | ShardedActor)
 
 _PATIENCE_S = 0.5
 """The time for which a client still waits after its deadline for the answer to arrive."""
 _ERRORS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
-    cls.__name__: cls for cls in (Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown)
+    cls.__name__: cls for cls in (Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown, ActorFailed)
 }
+_IN_DOUBT = (OutcomeUnknown.__name__, ActorFailed.__name__)
 
 
 class _ClientCall(msgspec.Struct, frozen=True, array_like=True):
@@ -197,7 +200,7 @@ class Client:
 
     def get(self, cls: type[A], id: str) -> A:
         """Returns a reference to the entity of `cls` with this `id`, like `ActorSystem.get`."""
-        declared = entity_type_of(cls)
+        declared = addressable_type_of(cls)
         return cast("A", EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers))
 
     @property
@@ -234,7 +237,7 @@ class Client:
         waiting = self._waiting.get(answer.number)
         if waiting is None or not answer.error:
             return answer
-        if answer.error == OutcomeUnknown.__name__:
+        if answer.error in _IN_DOUBT:
             waiting.unknown = answer
         waiting.copies -= 1
         return None if waiting.copies > 0 else waiting.unknown or answer
@@ -257,7 +260,7 @@ class Client:
         if waiting is None:
             return
         future = waiting.future
-        waiting.call.in_doubt = answer.in_doubt or answer.error == OutcomeUnknown.__name__
+        waiting.call.in_doubt = answer.in_doubt or answer.error in _IN_DOUBT
         error: CallError | None
         if answer.error == "Overloaded":
             error = Overloaded(

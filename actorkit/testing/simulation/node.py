@@ -17,6 +17,7 @@ from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType
 from actorkit.schedules import SchedulePlan
+from actorkit.sharded import ShardedActor
 from actorkit.testing.simulation.clients import Door
 from actorkit.testing.simulation.cpu import CpuSettings
 from actorkit.testing.simulation.network import Network
@@ -38,8 +39,8 @@ _REMOTING_PORT = 9080
 class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
     """The program and settings of every simulated node."""
 
-    entities: Sequence[type[PersistentActor[Any, Any]]] = ()
-    """The entity classes."""
+    entities: Sequence[type[PersistentActor[Any, Any] | ShardedActor]] = ()
+    """The classes of entities and sharded actors."""
     singletons: Sequence[type[PersistentActor[Any, Any]]] = ()
     """Deprecated, like ``ActorSystem(singletons=...)``."""
     shards: int = 8
