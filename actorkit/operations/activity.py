@@ -19,6 +19,17 @@ _BLOCKED_MAX: Final = 10
 _REASON_MAX_CHARS: Final = 500
 
 
+class ShardedSample(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The instances of one class of sharded actors on one node, at the end of an interval."""
+
+    active: int = 0
+    waiting: int = 0
+    calls: int = 0
+    """The calls in the interval."""
+    failures: int = 0
+    """The unexpected exceptions since the node started."""
+
+
 class Sample(msgspec.Struct, frozen=True, omit_defaults=True):
     """What one node did in one interval, and what was waiting at its end."""
 
@@ -41,6 +52,8 @@ class Sample(msgspec.Struct, frozen=True, omit_defaults=True):
     """The number of entities whose part of a committed transaction cannot be stored."""
     blocked_reasons: dict[str, str] = {}
     """The first ten of these entities, each with the reason."""
+    sharded: dict[str, ShardedSample] = {}
+    """By the name of the class."""
 
 
 class ActivityRecorder:
@@ -51,6 +64,7 @@ class ActivityRecorder:
         self._samples: deque[Sample] = deque(maxlen=SAMPLES)
         self._timer: asyncio.TimerHandle | None = None
         self._totals: list[int] = []
+        self._sharded_calls: dict[str, int] = {}
         self._read_s = 0.0
 
     def start(self) -> None:
@@ -75,6 +89,14 @@ class ActivityRecorder:
         counters = self._node.counters
         failures = counters.handler_failures + counters.recovery_failures
         return [counters.commands, counters.queries, counters.rejected, failures, *counters.command_seconds.counts]
+
+    def _sample_sharded(self) -> dict[str, ShardedSample]:
+        samples: dict[str, ShardedSample] = {}
+        for type, counts in self._node.sharded.counts().items():
+            calls = counts.calls - self._sharded_calls.get(type, 0)
+            samples[type] = ShardedSample(counts.active, counts.waiting, calls, counts.failures)
+            self._sharded_calls[type] = counts.calls
+        return samples
 
     def _sample(self, slot: int) -> None:
         self._schedule()
@@ -102,6 +124,7 @@ class ActivityRecorder:
                 blocked_reasons={
                     name: str(why)[:_REASON_MAX_CHARS] for name, why in islice(blocked.items(), _BLOCKED_MAX)
                 },
+                sharded=self._sample_sharded(),
             )
         )
         self._totals, self._read_s = totals, now_s

@@ -28,6 +28,8 @@ from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.retention.retention import Retention
+from actorkit.sharded.counts import Counts
+from actorkit.sharded.host import ShardedHost
 from actorkit.sharding.region import Region
 from actorkit.sharding.shedding import LoadShedder
 from actorkit.workflow.per_node.worker_links import PoolFigures
@@ -95,6 +97,16 @@ _POOLS: Final = {
     "unserved": ("unserved", "Waiting steps that none of the pool's workers can run."),
     "oldest_wait_seconds": ("oldest_wait_s", "Longest wait in the pool's queue so far, in seconds; 0 if it is empty."),
 }
+_SHARDED_GAUGES: Final = {
+    "instances": ("active", "Active instances of sharded actors on this node, by class."),
+    "waiting_calls": ("waiting", "Calls in the mailboxes of sharded actors, by class."),
+}
+_SHARDED_COUNTERS: Final = {
+    "calls": ("calls", "Calls that sharded actors began to handle, by class."),
+    "starts": ("starts", "Instances of sharded actors that were started, by class."),
+    "failures": ("failures", "Unexpected exceptions in the code of sharded actors, by class."),
+    "refused_calls": ("refused", "Calls to sharded actors that were refused as overload, by class."),
+}
 _DOCUMENTS: Final = {
     "documents": ("documents", "Shards whose current read model document is on this node."),
     "uncovered_shards": ("uncovered", "Shards whose read model document has not reached this node yet."),
@@ -129,6 +141,7 @@ class Measured(Protocol):
     read_model: ReadModel
     runner: RunHost
     retention: Retention
+    sharded: ShardedHost
     standby: StandbyWatch
 
     @property
@@ -162,6 +175,7 @@ class NodeMetrics(Collector):
         yield from _of_the_node(node)
         yield from _of_attention(self._attention)
         yield from _of_entities(node)
+        yield from _of_sharded_actors(node.sharded.counts())
         yield from _of_transactions(node)
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
@@ -229,6 +243,19 @@ def _of_entities(node: Measured) -> Iterator[Metric]:
     filters = "Memory of the filters that recognize new idempotency keys without a journal read."
     yield _gauge("key_filter_bytes", filters, node.region.services.memory.keys_bytes)
     yield from _counters("entity", node.counters, {name: (name, help) for name, help in _ENTITIES.items()})
+
+
+def _of_sharded_actors(counts: Mapping[str, Counts]) -> Iterator[Metric]:
+    for make, names in ((_gauge, _SHARDED_GAUGES), (_counter, _SHARDED_COUNTERS)):
+        for name, (attribute, help) in names.items():
+            by_type = {type: getattr(each, attribute) for type, each in counts.items()}
+            yield make(f"sharded_{name}", help, by_type, "type")
+    help = "Instances of sharded actors that were stopped, by class and reason."
+    stops = CounterMetricFamily("actorkit_sharded_stops", help, labels=("type", "reason"))
+    for type, each in counts.items():
+        for reason, number in each.stops.items():
+            stops.add_metric((type, reason), number)
+    yield stops
 
 
 def _of_transactions(node: Measured) -> Iterator[Metric]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
 from aiohttp import web
@@ -10,8 +11,9 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
 from actorkit.journal.parts import parts_of
+from actorkit.operations.activity import ShardedSample
 from actorkit.operations.members import MemberView, members_of
-from actorkit.queries.cluster import cluster_tasks, drain_node
+from actorkit.queries.cluster import NodeActivity, cluster_tasks, drain_node
 
 _SHARDS_DRAWN_MAX: Final = 1_024
 _COLOURS: Final = 6
@@ -30,6 +32,7 @@ async def cluster(page: Page) -> web.Response:
         clients=sorted(member.node.name for member in members if member.client),
         releases={member.node.incarnation: member.release or "0.2.0 or earlier" for member in members},
         tasks=await cluster_tasks(page.source.store, members),
+        sharded=_sharded_actors(nodes),
         shards=shards[:_SHARDS_DRAWN_MAX],
         total=len(shards),
         records=sum(shard.head for shard in shards),
@@ -38,6 +41,18 @@ async def cluster(page: Page) -> web.Response:
         is_replica=parts_of(page.source.store).read_only,
         colours={owner: place % _COLOURS + 1 for place, owner in enumerate(owners)},
     )
+
+
+def _sharded_actors(nodes: Sequence[NodeActivity]) -> list[tuple[str, str, ShardedSample, float]]:
+    """A row for each class and node: their names, the newest sample, and its calls per second."""
+    rows: list[tuple[str, str, ShardedSample, float]] = []
+    for node in nodes:
+        sample = node.newest
+        if sample is not None:
+            rows += [
+                (type, node.member.name, each, each.calls / sample.seconds) for type, each in sample.sharded.items()
+            ]
+    return sorted(rows, key=lambda row: row[:2])
 
 
 async def confirm_drain(page: Page) -> web.Response:

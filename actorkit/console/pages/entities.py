@@ -10,11 +10,15 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route, json_response, redirect
 from actorkit.console.rendering import url
 from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
-from actorkit.journal.protocols import Store
+from actorkit.errors import EventError
+from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.events import event_at
+from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
+from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.queries.entities import (
     Timeline,
+    apply_record,
     find_entities,
     known_promise,
     read_timeline,
@@ -68,6 +72,8 @@ async def entity(page: Page) -> web.Response:
         raise PageError(404, f"{name} has no version {version:,}", f"Its newest version is {newest:,}.")
     version = newest if version is None else version
     entity_type = source.host.entity_type(pid.type)
+    if await _keeps_only_its_state(store, pid.type, entity_type):
+        return await _latest_state(page, entity_type, version, newest, promised, pending)
     events = 1 if is_part else _EVENTS
     timeline = await read_timeline(store, source.replayer, name, entity_type, version=version, events=events)
     if timeline.is_removed and not timeline.events:
@@ -105,6 +111,58 @@ async def entity(page: Page) -> web.Response:
     )
 
 
+async def _keeps_only_its_state(store: Store, type: str, entity_type: EntityType | None) -> bool:
+    if entity_type is not None:
+        return entity_type.keeps_state
+    return any(form.type == type and form.event == STATE_RECORD for form in (await store.read_forms()).forms)
+
+
+async def _latest_state(
+    page: Page, entity_type: EntityType | None, asked: int, newest: int, promised: list[Recorded], pending: list[Any]
+) -> web.Response:
+    """The page of a ``StateActor``. A link to an earlier version, as in a trace, shows the latest state and says so."""
+    store, pid = page.source.store, page.name()
+    name = str(pid)
+    records = await store.read_stream(name, after=max(newest - 1, 0), limit=1)
+    timeline = Timeline(await timeline_events(records, entity_type))
+    version = newest
+    for record, event in zip(records, timeline.events, strict=True):
+        version = record.sequence
+        # The record is the whole state, so it can be shown without the class too.
+        timeline.state = event.fields
+        if entity_type is not None:
+            try:
+                timeline.state = entity_type.new_state()
+                apply_record(entity_type, timeline.state, record)
+            except EventError as error:
+                timeline.state = event.fields
+                timeline.error = error
+    transactions = await transactions_of(store, name, timeline.events)
+    if page.text("format") == "json":
+        if asked != newest:
+            raise PageError(404, f"Version {asked:,} of {name} is gone", "A StateActor keeps only its latest state.")
+        return _as_json(name, version, timeline, transactions.get(version))
+    path = _path(page)
+    state = None
+    if timeline.state is not None:
+        state = _state_tree(page, name, None, timeline, path)
+    return page.render(
+        "state_actor.html",
+        pid=pid,
+        name=name,
+        asked=asked,
+        version=version,
+        newest=newest,
+        timeline=timeline,
+        path=path,
+        state=state,
+        transaction=transactions.get(version),
+        promised=await timeline_events(promised[-1:], None),
+        pending=pending,
+        most=_PENDING_MAX,
+    )
+
+
 async def _check_cause(store: Store, name: str, version: int, time_us: int) -> None:
     """After a removal or a restore, another event may have the version to which a link leads."""
     event = await event_at(store, name, version)
@@ -120,7 +178,7 @@ def _path(page: Page) -> Path:
         raise PageError(400, "Invalid parameter", 'path must be a JSON array, such as ["rooms", 0].') from None
 
 
-def _state_tree(page: Page, name: str, version: int, timeline: Timeline, path: Path) -> Node:
+def _state_tree(page: Page, name: str, version: int | None, timeline: Timeline, path: Path) -> Node:
     def link(below: Path, offset: int) -> str:
         whole = msgspec.json.encode(path + below).decode()
         return url("/entity", id=name, version=version, path=whole, offset=offset or None)

@@ -34,6 +34,8 @@ async def show(page: Page) -> web.Response:
             "A what-if replays the entity's code. Start the console with --app MODULE, or in your project's directory."
         )
         raise PageError(409, f"The class of {pid.type} is not available", detail)
+    if entity_type.keeps_state:
+        raise PageError(409, f"{name} has no events to replay", "A StateActor keeps only its latest state.")
     if not (newest := await version_at(store, name)):
         raise PageError(404, f"{name} has no events", "Retention may have removed them. Ids are case-sensitive.")
     edits, at, error = _edits(page), page.number("at"), ""
