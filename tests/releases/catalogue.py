@@ -7,7 +7,7 @@ from actorkit.errors import CallMismatch, EventMismatch
 SOURCE = '''
 from dataclasses import dataclass
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, field, published, query
-from actorkit import downcasts, upcasts
+from actorkit import ShardedActor, StateActor, downcasts, upcasts
 
 class Paid(Event):
     cents: int  # of the event
@@ -63,6 +63,33 @@ class Wallet(PersistentActor[Ledger, Paid], name="changing-wallet"):
         return Summary(in_units(self.state.total), self.state.points)
     # more methods
 
+class Punches(State):
+    holes: int = 0  # of the card
+
+class Card(StateActor[Punches], name="changing-card"):
+    @command
+    def punch(self) -> int:
+        self.state.holes += 1
+        # more effects
+        return self.state.holes
+
+    @published
+    def shown(self) -> int:
+        return self.state.holes
+# card casters
+
+@dataclass
+class Slip:
+    punched: int = 0  # of the slip
+
+class Till(ShardedActor, name="changing-till"):
+    @command
+    async def serve(self, key: str) -> Slip:
+        return Slip(await self.system.get(Card, self.entity_id).punch.options(idempotency_key=key)())
+
+async def serve(till, key):
+    return (await till.serve(key)).punched
+
 async def pay(wallet, number, key):
     """Return the number of cents that were paid, or minus the number that was too much."""
     try:
@@ -103,6 +130,19 @@ _WITH_PARTS = {
     def rewarded(self, event: Rewarded) -> None:
         self.points += 1""",
     "Ledger, Paid]": "Ledger, Paid | Booked | Rewarded]",
+}
+
+_COUNTS_NEWS = """assert self.state.news >= NEWS.get(self.entity_id, 0), "The old release has dropped the new field."
+        NEWS[self.entity_id] = self.state.news
+        self.state.news += 1"""
+_CARD_DOWNCASTER = "@downcasts(Card, version=1)\ndef card_down(new): return {'holes': new['tenths'] // 10}"
+_CARD_IN_TENTHS = {
+    "holes: int = 0": "tenths: int = 0",
+    "self.state.holes += 1": "self.state.tenths += 10",
+    "return self.state.holes": "return self.state.tenths // 10",
+    '"changing-card"': '"changing-card", version=2',
+    "# card casters": "@upcasts(Card, version=1)\ndef card_up(old): return {'tenths': old['holes'] * 10}\n"
+    + _CARD_DOWNCASTER,
 }
 
 # A release makes at most one change of each group. The edits are applied in this order.
@@ -149,6 +189,32 @@ GROUPS = [
         ),
         "a renamed argument field": Change({"amount": "price"}, refusal=(CallMismatch,)),
         "a renamed rejection attribute": Change({"excess": "surplus"}, refusal=(CallMismatch,)),
+    },
+    {
+        "a StateActor's added field": Change(
+            {
+                "  # of the card": "\n    news: int = added(default=0)",
+                "# more effects": _COUNTS_NEWS,
+                "# card casters": "NEWS = {}",
+            }
+        ),
+        "a StateActor's field keeps its stored name": Change(
+            {"holes: int = 0": "marks: int = field(default=0, name='holes')", ".holes": ".marks"}
+        ),
+        "a StateActor's renamed field": Change({"holes": "marks"}, refusal=(EventMismatch,)),
+        "a StateActor's version, first release": Change(_CARD_IN_TENTHS),
+        "a StateActor's version, second release": Change({_CARD_DOWNCASTER: ""}, before=_CARD_IN_TENTHS),
+    },
+    {
+        "a ShardedActor's new parameter": Change({"key: str) -> Slip": "key: str, note: str = '') -> Slip"}),
+        "a ShardedActor's new reply field": Change({"  # of the slip": "\n    note: str = ''"}),
+        "a ShardedActor's command keeps its stored name": Change(
+            {
+                "@command\n    async def serve": "@command(name='serve')\n    async def attend",
+                "till.serve": "till.attend",
+            }
+        ),
+        "a ShardedActor's renamed reply field": Change({"punched": "clipped"}, refusal=(CallMismatch,)),
     },
 ]
 CHANGES = {name: change for group in GROUPS for name, change in group.items()}

@@ -25,6 +25,7 @@ from tests.releases.catalogue import CHANGES, GROUPS, sources
 
 BUSY = [f"busy-{number}" for number in range(4)]
 IDLE = [f"idle-{number}" for number in range(6)]
+CARDS = [f"card-{number}" for number in range(3)]
 SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=5))
 
 
@@ -41,6 +42,7 @@ class Trial:
         self.random = Random(seed)
         self.keys = count()
         self.balances = dict.fromkeys(BUSY + IDLE, 0)
+        self.holes = dict.fromkeys(CARDS, 0)
         self.replies = []
         self.entries = []
         """What the views have shown: the release, the view, the id, the version and the value."""
@@ -58,9 +60,13 @@ class Trial:
         self.cluster = await clusters(old, nodes=self.random.choice([2, 3]), shards=6, settings=SETTINGS)
         for id in BUSY + IDLE:
             await self.pay(id, 500)
+        for id in CARDS:
+            await self.punch(id)
         async with asyncio.TaskGroup() as load:
             for id in BUSY:
                 load.create_task(self.keep_calling(id))
+            for id in CARDS:
+                load.create_task(self.keep_punching(id))
             load.create_task(self.keep_reading())
             try:
                 for step in [(new, "node-1"), (old,), (new,), (old,)]:
@@ -72,18 +78,19 @@ class Trial:
                 await self.cluster.deploy(old)
             self.is_over = True
         await self.read_all_entries(BUSY + IDLE)
+        await self.read_all_cards()
         for id in BUSY + IDLE:
             self.events[id] = await self.cluster.on(old, partial(events_of, id))
 
     def serving(self):
         return [(node, release) for release in self.releases for node in self.cluster.nodes_of(release)]
 
-    async def call(self, id, work):
+    async def call(self, id, work, cls="Wallet"):
         """Make a call on any node. As behind a load balancer, it is repeated only if that node has stopped."""
         while True:
             node, release = self.random.choice(self.serving())
             try:
-                return release, await self.cluster.on(node, partial(with_wallet, work, release, id))
+                return release, await self.cluster.on(node, partial(with_reference, work, release, cls, id))
             except (Unavailable, OutcomeUnknown):
                 if (node, release) in self.serving():
                     raise
@@ -116,6 +123,26 @@ class Trial:
                 await self.pay(id, self.random.randrange(100, 1_100, 100))
             await self.read(id)
             await asyncio.sleep(self.random.random())
+
+    async def punch(self, id):
+        """The call goes through a sharded actor to a StateActor. Its repetition goes there directly."""
+        key = str(next(self.keys))
+        self.holes[id] += 1
+        _, reply = await self.call(id, lambda release, till: release.serve(till, key), "Till")
+        assert reply == self.holes[id], "a wrong reply"
+        _, reply = await self.call(id, lambda _, card: card.punch.options(idempotency_key=key)(), "Card")
+        assert reply == self.holes[id], "a wrong reply"
+
+    async def keep_punching(self, id):
+        while not self.is_over:
+            await self.punch(id)
+            await asyncio.sleep(1 + self.random.random())
+
+    async def read_all_cards(self):
+        for node, release in self.serving():
+            view = self.cluster.node(node).system.view(release.Card.shown)
+            await self.cluster.on(node, lambda _, view=view: view.caught_up(deadline_s=10))
+            assert {id: entry.value for id, entry in view.items().items()} == self.holes, "a wrong entry"
 
     async def keep_reading(self):
         while not self.is_over:
@@ -161,8 +188,8 @@ class Trial:
         return self.releases
 
 
-def with_wallet(work, release, id, system):
-    return work(release, system.get(release.Wallet, id))
+def with_reference(work, release, cls, id, system):
+    return work(release, system.get(getattr(release, cls), id))
 
 
 async def events_of(id, system):

@@ -20,7 +20,9 @@ from actorkit import (
     Rule,
     Run,
     Sealed,
+    ShardedActor,
     State,
+    StateActor,
     Vault,
     Workers,
     applies,
@@ -162,6 +164,54 @@ class ShopBasket(PersistentActor[Items, Picked], keep_deleted=timedelta(hours=12
     @command
     def discard(self) -> None:
         self.delete()
+
+
+class Stamps(State):
+    count: int = 0
+
+
+class StampCard(StateActor[Stamps]):
+    @command
+    def stamp(self, stamps: int) -> int:
+        self.state.count += stamps
+        if self.state.count < 0:
+            raise Rejected("The card has too few stamps.")
+        return self.state.count
+
+    @command
+    def redeem(self, shopper: str, note: str) -> None:
+        self.send(self.get(Shopper, shopper).deposit(self.state.count, note))
+        self.delete()
+
+    @query
+    def stamps(self) -> int:
+        return self.state.count
+
+    @published
+    def shown(self) -> int:
+        return self.state.count
+
+
+OPEN_KIOSKS: list["Kiosk"] = []
+"""The instances that have started and not yet stopped, on all nodes of this process."""
+
+
+class Kiosk(ShardedActor, idle=timedelta(days=1)):
+    """Remembers its visits in memory, and stamps a card for each."""
+
+    async def started(self) -> None:
+        self.visits: list[str] = []
+        OPEN_KIOSKS.append(self)
+
+    async def stopped(self) -> None:
+        OPEN_KIOSKS.remove(self)
+
+    @command
+    async def visit(self, visit: str, card: str, key: str) -> tuple[int, list[str], int]:
+        """Returns the instance's fence, its visits, and the card's stamps."""
+        self.visits.append(visit)
+        stamps = await self.system.get(StampCard, card).stamp.options(idempotency_key=key)(1)
+        return self.fence, list(self.visits), stamps
 
 
 @dependency

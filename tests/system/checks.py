@@ -172,6 +172,23 @@ async def views_show_the_living(model: Model, real: Deployment) -> None:
 
 
 @eventually
+async def views_show_the_cards(model: Model, real: Deployment) -> None:
+    for node in real.nodes:
+        entries = node.system.view(app.StampCard.shown).items()
+        assert {id: entry.value for id, entry in entries.items()} == model.journal.cards
+
+
+@eventually
+async def each_kiosk_is_open_only_on_its_owner(model: Model, real: Deployment) -> None:
+    """So every instance has been stopped whose shard has moved, or whose node has ended."""
+    ids = [kiosk.entity_id for kiosk in app.OPEN_KIOSKS]
+    assert len(ids) == len(set(ids))
+    for kiosk in app.OPEN_KIOSKS:
+        assert kiosk.system in [node.system for node in real.nodes]
+        assert kiosk.system.region.shard_of(f"Kiosk/{kiosk.entity_id}").served_tenure is not None
+
+
+@eventually
 async def indexes_find_the_living(model: Model, real: Deployment) -> None:
     balances = sorted((id, shopper.cents) for id, shopper in model.living().items())
     for node in real.nodes:
@@ -232,6 +249,12 @@ async def entities_have_their_state(model: Model, real: Deployment) -> None:
     for id, shopper in model.journal.shoppers.items():
         cents, address = await real.node.shopper(id).account()
         assert (id, cents, await _opened(real, address)) == (id, shopper.cents, model.address(shopper.subject))
+
+
+@check
+async def cards_have_their_latest_state(model: Model, real: Deployment) -> None:
+    for id in sorted(model.used_cards):
+        assert await real.node.card(id).stamps() == model.journal.cards.get(id, 0), id
 
 
 @check
@@ -467,7 +490,10 @@ async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
     found = [row.id for row in await find_entities(store, "Shopper", limit=100)]
     living = model.listed(found)
     assert found == living
-    assert {each.type: each.entities for each in await count_entities(store)} == (
+    assert [row.id for row in await find_entities(store, "StampCard", limit=100)] == sorted(model.journal.cards)
+    counts = {each.type: each.entities for each in await count_entities(store)}
+    assert counts.pop("StampCard", 0) == len(model.journal.cards)
+    assert counts == (
         {"Shopper": len(living)} if living and any(each.events for each in model.journal.shoppers.values()) else {}
     )
     counted: Counter[tuple[str, str]] = Counter()

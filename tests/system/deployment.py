@@ -46,6 +46,7 @@ SHARDS = 3
 """Each shopper has a shard of its own."""
 POLL_S = 0.05
 _LEASE_S = 120.0
+_CLASSES = app.Shopper, app.ShopBasket, app.StampCard, app.Kiosk, Schedule
 
 
 def _settings() -> SystemSettings:
@@ -93,6 +94,9 @@ class Node:
     def shopper(self, id: str) -> Any:
         return self.system.get(app.Shopper, id)
 
+    def card(self, id: str) -> Any:
+        return self.system.get(app.StampCard, id)
+
     def run(self, workflow: str, id: str) -> Any:
         return self.system.get(self.release.WORKFLOWS[workflow], id)
 
@@ -126,6 +130,8 @@ class Deployment:
         self.task_nodes: list[ActorSystem] = []
         """The nodes on which the cluster task is running."""
         self.task_fences: list[int] = []
+        self.kiosk_fences: dict[str, int] = {}
+        """The highest fence with which each kiosk has answered."""
         self.release = 1
         self.has_projections = True
         self.has_workers = False
@@ -171,6 +177,10 @@ class Deployment:
         """The node that takes the calls of the current operation."""
         return self._gateway or self.nodes[self._turn % len(self.nodes)]
 
+    @property
+    def is_crashing(self) -> bool:
+        return self._gateway is not None
+
     def next_node(self) -> None:
         self._turn += 1
 
@@ -178,6 +188,7 @@ class Deployment:
         # This journal is too small and too short-lived to get view checkpoints by itself.
         self._patches.setattr(checkpoint_rows, "RECORDS_MIN", 1)
         self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
+        self._patches.setattr(app, "OPEN_KIOSKS", [])
         await self.vault.start()
         async with self.books.begin() as db:
             await db.exec_driver_sql("CREATE TABLE bills (repair TEXT)")
@@ -212,7 +223,7 @@ class Deployment:
         system = ActorSystem(
             self.journal.url,
             shards=SHARDS,
-            entities=[app.Shopper, app.ShopBasket, Schedule, *(each.runs for each in release.WORKFLOWS.values())],
+            entities=[*_CLASSES, *(each.runs for each in release.WORKFLOWS.values())],
             dependencies=[
                 app.services.override(self.outside),
                 app.keys.override(self.vault),

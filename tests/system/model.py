@@ -174,6 +174,8 @@ class Journal:
     """The result of each transaction that has an idempotency key."""
     swept_h: int = 0
     basket_versions: Counter[str] = field(default_factory=Counter)
+    cards: dict[str, int] = field(default_factory=dict)
+    """The stamps on each card that exists."""
     runs: dict[str, Run] = field(default_factory=dict)
     bookings: dict[str, list[Run]] = field(default_factory=dict)
     """For each seat, the run that has held it and the forks that copied that step, even after their removal."""
@@ -238,6 +240,9 @@ class Model:
         """The shopper, cents, key and hour of the deposit that a client may retry."""
         self.last_payment: tuple[Payment, int] | None = None
         """The transaction that a client may retry, and its hour."""
+        self.last_stamp: tuple[str, int, str, int] | None = None
+        """The card, stamps, key and hour of the call that a client may retry."""
+        self.used_cards: set[str] = set()
         self.online: dict[tuple[object, str], int] = {}
         """The value that each node holds for a shopper, oldest first. Neither a backup nor a restart keeps it."""
         self.van: tuple[object, int] | None = None
@@ -341,6 +346,16 @@ class Model:
         """A reused id starts empty, and its version keeps counting."""
         self.journal.basket_versions[id] += 2
         return 1, self.journal.basket_versions[id] - 1
+
+    def stamp(self, card: str, stamps: int, key: str) -> int:
+        if key not in self.journal.replies:
+            self.used_cards.add(card)
+            self.journal.cards[card] = self.journal.cards.get(card, 0) + stamps
+            self.journal.replies[key] = self.journal.cards[card]
+        return self.journal.replies[key]
+
+    def redeem(self, card: str, shopper: str) -> None:
+        self.deposit(shopper, self.journal.cards.pop(card), self.request)
 
     def address(self, subject: str) -> str | None:
         """What a sealed address opens to."""

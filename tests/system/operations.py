@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 import actorkit
 from actorkit import Rejected, Schedule, atomically
-from actorkit.errors import JournalError, Unavailable
+from actorkit.errors import JournalError, OutcomeUnknown, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
 from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
@@ -29,6 +29,8 @@ from tests.system.machine import PATIENCE_S, Operation, Step, agree, operation, 
 from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, STEPS, Model, Payment, Question, Run
 
 SHOPPERS = ["ann", "bob", "cyd"]
+CARDS = ["card-1", "card-2"]
+KIOSKS = ["kiosk-1", "kiosk-2", "kiosk-3"]
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
 OPEN = "permit", "approval", "held", "child", "timer"
 FLYERS = ["flyer-1", "flyer-2"]
@@ -257,6 +259,64 @@ async def use_basket(model: Model, real: Deployment, basket: str) -> None:
     reference = real.node.system.get(app.ShopBasket, basket)
     assert await reference.pick.options(idempotency_key=model.request)() == model.use_basket(basket)
     await reference.discard()
+
+
+@operation(card=CARDS, stamps=[1, 3], weight=2)
+async def stamp(model: Model, real: Deployment, card: str, stamps: int) -> None:
+    """A rejection after a change and a call without a key follow, so the key's record is not the card's newest."""
+    model.last_stamp = card, stamps, model.request, model.now_h
+    await retry_stamp.function(model, real)
+    assert not await is_accepted(real.node.card(card).stamp(-1_000_000))
+    assert await real.node.card(card).stamp(1) == model.stamp(card, 1, f"{model.request}-unkeyed")
+
+
+@operation(when=lambda model: model.last_stamp and model.now_h < model.last_stamp[3] + 24)
+async def retry_stamp(model: Model, real: Deployment) -> None:
+    assert model.last_stamp is not None
+    card, stamps, key, _ = model.last_stamp
+    assert await real.node.card(card).stamp.options(idempotency_key=key)(stamps) == model.stamp(card, stamps, key)
+
+
+@operation(card=CARDS, shopper=SHOPPERS, cents=[0, 5, 1_000_000], weight=2)
+async def buy_stamp(model: Model, real: Deployment, card: str, shopper: str, cents: int) -> None:
+    """A transaction over both kinds of entity, which the shopper may abort after the card has changed."""
+    transaction = atomically(real.node.card(card).stamp(1), real.node.shopper(shopper).withdraw(cents))
+    can_pay = cents <= model.shopper(shopper).cents
+    assert await is_accepted(transaction) == can_pay
+    model.used_cards.add(card)
+    if can_pay:
+        model.stamp(card, 1, model.request)
+        model.withdraw(shopper, cents)
+
+
+@operation(card=lambda model: list(model.journal.cards), shopper=SHOPPERS)
+async def redeem(model: Model, real: Deployment, card: str, shopper: str) -> None:
+    await real.node.card(card).redeem(shopper, model.request)
+    model.redeem(card, shopper)
+
+
+@operation(kiosk=KIOSKS, card=CARDS, weight=3)
+async def visit_kiosk(model: Model, real: Deployment, kiosk: str, card: str) -> None:
+    """A visit runs at most once. Only a crash may fail it. The client then comes again, with the same key."""
+    known = {each.fence: list(each.visits) for each in app.OPEN_KIOSKS if each.entity_id == kiosk}
+    in_doubt: list[str] = []
+    for attempt in count():
+        visit = f"{model.request}-{attempt}"
+        try:
+            fence, visits, stamps = await real.node.system.get(app.Kiosk, kiosk).visit(visit, card, model.request)
+            break
+        except (OutcomeUnknown, Unavailable) as error:
+            if not real.is_crashing or attempt > 10:
+                raise
+            if isinstance(error, OutcomeUnknown):
+                in_doubt.append(visit)
+    assert stamps == model.stamp(card, 1, model.request)
+    assert [each for each in visits if each not in in_doubt] == [*known.get(fence, []), visit]
+    assert len(visits) == len(set(visits))
+    if fence not in known:
+        assert real.is_crashing or not known, "The kiosk has lost its memory without a cause."
+        assert fence > real.kiosk_fences.get(kiosk, 0)
+    real.kiosk_fences[kiosk] = fence
 
 
 @operation(order=unused("buy", ORDERS), shopper=SHOPPERS, weight=3)
@@ -648,6 +708,7 @@ async def _move_to(target: Database, model: Model, real: Deployment) -> None:
         assert (await cli("journal", "copy", real.journal.url, target.url)).stdout == "The copy is complete.\n"
         if isinstance(target, Sqlite) != isinstance(real.journal, Sqlite):
             real.task_fences.clear()  # PostgreSQL takes them from its own clock, and SQLite from the test's.
+            real.kiosk_fences.clear()
         real.journal, real.archive = target, real.new_path("archive")
     model.copy()
     model.is_on_postgres = not isinstance(target, Sqlite)
@@ -918,6 +979,7 @@ def _work_to_crash(model: Model) -> list[Operation]:
     work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
     work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
     work += [book, pay_out, pay_out, give_up, try_again, fork_booking, fork_booking, fork_payout, rewind_payout]
+    work += [stamp, buy_stamp, redeem, visit_kiosk]
     return [each for each in work if each.is_possible(model)]
 
 

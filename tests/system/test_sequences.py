@@ -92,6 +92,17 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.toggle_second_node(), op.rush(),
     ],
     "late calls, gaps and deleted entities leave no rows": [op.short_lives(120)],
+    "a latest state keeps its keys through retention, the archive, a restore and a deletion": [
+        op.stamp("card-1", 3), op.buy_stamp("card-1", "ann", 5), op.buy_stamp("card-2", "ann", 0), op.back_up(),
+        op.retention(), op.retry_stamp(), op.stamp("card-1", 1), op.restore(), op.retry_stamp(), op.pass_time(31),
+        op.archive(), op.retention(), op.stamp("card-1", 1), op.redeem("card-1", "bob"), op.retry_stamp(),
+        op.release("after diff"), op.copy_journal(), op.stamp("card-1", 1),
+    ],
+    "a sharded actor follows its shard, and its fence rises after a restore": [
+        op.back_up(), *(op.visit_kiosk(each, "card-1") for each in op.KIOSKS), op.toggle_second_node(),
+        *(op.visit_kiosk(each, "card-2") for each in op.KIOSKS), op.release("at once"),
+        op.visit_kiosk("kiosk-1", "card-1"), op.restore(), op.visit_kiosk("kiosk-1", "card-1"),
+    ],
     "a deleted entity leaves the old version of a table": [
         op.deposit("ann", 10), op.release("at once"), op.close_account("ann"),
     ],
@@ -116,6 +127,11 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.crash_during(op.deposit("ann", 10), 1, "after"),
         op.crash_during(op.pay("ann", "bob", 1, "message", "unkeyed"), 1, "after"),
         op.crash_during(op.ask("repair-1", "ann", 0), 3, "before"),
+    ],
+    "a crash stamps a card once, also through a sharded actor": [
+        op.crash_during(op.stamp("card-1", 3), 1, "after"), op.crash_during(op.buy_stamp("card-1", "ann", 0), 1, "after"),
+        op.crash_during(op.visit_kiosk("kiosk-1", "card-1"), 1, "after"),
+        op.crash_during(op.redeem("card-1", "bob"), 2, "before"),
     ],
     "a SQL step with another argument is held after a restore, and pays again only if it is told to": [
         op.back_up(), op.pay_out("payout-1", 10, ""), op.pay_out("payout-2", 10, ""),

@@ -1,0 +1,116 @@
+"""A StateActor's costs do not grow with its past, and a ShardedActor's do not grow with the number of instances."""
+
+import asyncio
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+
+from actorkit import ShardedActor, State, StateActor, command, query
+from actorkit.testing import ActorSystems
+from tests.costs.counting import counted_calls, counting_journal, stored_bytes
+from tests.costs.growth import assert_no_growth
+
+pytestmark = pytest.mark.thorough
+
+IDS = 5
+
+
+class Reading(State):
+    value: int = 0
+
+
+class Meter(StateActor[Reading], name="growth-meter"):
+    @command
+    def add(self) -> int:
+        self.state.value += 1
+        return self.state.value
+
+    @query
+    def value(self) -> int:
+        return self.state.value
+
+
+class Link(ShardedActor, name="growth-link", idle=timedelta(hours=1)):
+    @command
+    async def ping(self) -> None:
+        await asyncio.sleep(0)
+
+
+def at_two_sizes(scenario, small):
+    counts = []
+    for size in (small, 10 * small):
+        systems = ActorSystems()
+        counts.append(systems.run(scenario(systems, size)))
+    return counts
+
+
+async def updated_meters(systems, updates):
+    operations = Counter()
+    journal = counting_journal(operations)
+    system = await systems(Meter, journal=journal)
+    meters = [system.get(Meter, str(number)) for number in range(IDS)]
+    for _ in range(updates):
+        await asyncio.gather(*(meter.add() for meter in meters))
+        await asyncio.sleep(1)
+    await asyncio.sleep(60)
+    counts = {"stored bytes": (await stored_bytes(journal)).total()}
+    with counted_calls() as calls:
+        for meter in meters:
+            await meter.add()
+    counts["calls of a command"] = calls.total()
+    await system.stop()
+
+    system = await systems(Meter, journal=journal)
+    await asyncio.sleep(5)
+    operations.clear()
+    with counted_calls() as calls:
+        assert await system.get(Meter, "0").value() == updates + 1
+    counts["calls of an activation"] = calls.total()
+    counts["reads of an activation"] = operations.total()
+    return counts
+
+
+def test_a_state_actor_stays_level_under_updates():
+    small, large = at_two_sizes(updated_meters, 100)
+    assert small["stored bytes"] > 0
+    assert_no_growth(small, large, *small)
+
+
+async def many_links(systems, instances):
+    operations = Counter()
+    system = await systems(Link, journal=counting_journal(operations))
+    await asyncio.sleep(5)
+    counts = {}
+
+    operations.clear()
+    with counted_calls() as calls:
+        for number in range(instances):
+            await system.get(Link, str(number)).ping()
+    counts["calls of an activation"] = calls.total() / instances
+    counts["journal operations of all activations"] = operations.total()
+
+    with counted_calls() as calls:
+        for number in range(50):
+            await system.get(Link, str(number)).ping()
+    counts["calls of a call"] = calls.total()
+
+    with counted_calls() as calls:
+        await asyncio.sleep(600)
+    counts["calls of ten idle minutes"] = calls.total()
+
+    with counted_calls() as calls:
+        system.sharded.counts()
+    counts["calls of a scrape"] = calls.total()
+
+    assert system.sharded.counts()["growth-link"].active == instances
+    with counted_calls() as calls:
+        await asyncio.sleep(2 * 3600)
+    counts["calls of a passivation"] = calls.total() / instances
+    assert system.sharded.counts()["growth-link"].active == 0
+    return counts
+
+
+def test_a_sharded_actor_costs_the_same_among_many():
+    small, large = at_two_sizes(many_links, 100)
+    assert_no_growth(small, large, *small)
