@@ -1,0 +1,1 @@
+"""A shared text document for Yjs clients. Start reading in document.py."""
