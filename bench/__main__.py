@@ -32,6 +32,7 @@ SUBJECTS = {
         "latency",
         "pydantic_commands",
         "gc_tuning",
+        "actor_kinds",
     ),
     "postgres": ("durable_on_postgres", "required_standby"),
     "http": ("http_reserve", "http_remote_reserve", "availability", "generated_route"),
