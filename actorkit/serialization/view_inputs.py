@@ -41,6 +41,7 @@ _PURE_BUILTINS: Final = frozenset(
 _DECLARING_MODULES: Final = frozenset(
     {
         *(f"actorkit.persistence.{name}" for name in ("actor", "commands", "events", "published", "state")),
+        "actorkit.persistence.state_actor",
         *(f"actorkit.serialization.{name}" for name in ("schemas", "sealed")),
     }
 )

@@ -82,7 +82,8 @@ async def test_the_keys_of_rejected_and_idle_commands_outlast_the_states_around_
     assert await counter.add.options(idempotency_key="idle")(0) == 1
     with pytest.raises(Rejected):
         await counter.add.options(idempotency_key="rejected")(-5)
-    await counter.add.options(idempotency_key="after the last state")(0)
+    for key in ("after", "the last state"):
+        await counter.add.options(idempotency_key=key)(0)
     await asyncio.sleep(7300)
     await system.retention.sweep()
     assert await system.store.count_keys("state.counter/a", since_us=0) == 0

@@ -1,0 +1,243 @@
+"""``StateActor`` on real databases, through its clients, and with the operator's tools."""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from datetime import UTC, datetime, timedelta
+
+import httpx
+import pytest
+
+from actorkit import ActorSystem, Client, Deleted, Sealed, State, StateActor, Vault, command, query
+from actorkit.errors import ActorkitError
+from actorkit.http import Allow, Api
+from actorkit.journal.archive.archiver import archive_journal
+from actorkit.readmodel import checkpoint_rows, checkpoint_writer
+from tests.cli.kit import command as cli
+from tests.compatibility.history import unpack_release
+from tests.compatibility.old_programs import OLD_NODE, old
+from tests.diff.repository import SHOP, Repository
+from tests.readmodel.rooms import started
+from tests.retention.kit import faults_of
+from tests.state_actor.kit import Count, Counter, Ledger, versions
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio, pytest.mark.usefixtures("no_delay")]
+
+IDS = "abcde"
+
+
+def node(url, **options):
+    return ActorSystem(url, shards=2, operations="", **options)
+
+
+async def update(system, times):
+    await asyncio.gather(*(system.get(Counter, id).add(1) for _ in range(times) for id in IDS))
+
+
+async def trim(system):
+    async def is_done():
+        await system.retention.sweep()
+        return all([len(await versions(system.store, id)) == 1 for id in IDS])
+
+    await until(is_done)
+
+
+async def tool(*arguments):
+    result = await cli(*map(str, arguments))
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+async def test_no_table_grows_with_the_updates(database):
+    async with node(database.url) as system:
+        counts = []
+        for times in (20, 400):
+            await update(system, times)
+            await trim(system)
+            counts.append(await database.rows())
+        assert {name for name in counts[0] if counts[1][name] > counts[0][name] + len(IDS)} == set()
+        assert await faults_of(system.store) == []
+
+
+async def test_a_short_lived_program_removes_replaced_states_when_it_stops(database):
+    for _ in range(3):
+        async with node(database.url) as system:
+            await update(system, 10)
+    assert (await database.rows())["record"] == len(IDS)
+
+
+async def test_archived_states_are_read_and_removed(database, tmp_path):
+    async with node(database.url) as system:
+        await update(system, 3)
+        await system.get(Counter, "keyed").add.options(idempotency_key="k")(1)
+        await system.get(Counter, "keyed").add(1)
+        later = datetime.now(UTC) + timedelta(days=3)
+        await archive_journal(system.store, to=tmp_path / "archive", older_than=timedelta(days=2), now=later)
+    async with node(database.url) as system:
+        assert await system.get(Counter, "keyed").add.options(idempotency_key="k")(1) == 1
+        await update(system, 3)
+        await trim(system)
+        assert await system.get(Counter, "a").read() == Count(6)
+    assert "state.counter" in await tool("journal", "verify", database.url)
+
+
+async def test_a_backup_and_a_copy_have_the_latest_states_and_the_keys(database, tmp_path, request, monkeypatch):
+    if database.engine == "PostgreSQL":
+        monkeypatch.setenv("PATH", str(request.getfixturevalue("postgres").programs), prepend=os.pathsep)
+    async with node(database.url) as system:
+        await update(system, 3)
+        await trim(system)
+        await system.get(Counter, "a").add.options(idempotency_key="k")(1)
+    await tool("journal", "backup", database.url, tmp_path / "backup")
+    async with node(database.url) as system:
+        await update(system, 1)
+    copy = f"sqlite:///{tmp_path}/copy.db"
+    await tool("journal", "restore", database.url, tmp_path / "backup")
+    await tool("journal", "copy", database.url, copy)
+    async with node(copy) as system:
+        assert await system.get(Counter, "a").add.options(idempotency_key="k")(1) == 4
+        assert await system.get(Counter, "b").add(1) == 4
+        await trim(system)
+        assert await faults_of(system.store) == []
+
+
+async def test_a_cold_start_uses_a_view_checkpoint_from_before_the_removed_states(database, monkeypatch):
+    async def shown():
+        async with started(database.url, shards=2) as (system, replayed):
+            return {id: entry.value for id, entry in system.view(Counter.total).items().items()}, replayed
+
+    monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
+    monkeypatch.setattr(checkpoint_writer, "_STOP_MAX_S", 60)
+    async with node(database.url) as system:
+        await update(system, 2)
+    await shown()
+    assert await shown() == (dict.fromkeys(IDS, 2), 0)
+    with monkeypatch.context() as patch:
+        # As after a crash, the checkpoints stay behind.
+        patch.setattr(checkpoint_writer.CheckpointWriter, "finish", lambda self: asyncio.sleep(0))
+        async with node(database.url) as system:
+            await system.get(Counter, "a").add(1)
+            await system.get(Counter, "b").close()
+            await system.get(Counter, "c").close()
+            await system.get(Counter, "c").add(9)
+            await trim(system)
+    values, _ = await shown()
+    assert values == {"a": 3, "c": 9, "d": 2, "e": 2}
+
+
+async def test_history_shows_the_latest_state_and_says_that_there_is_no_other(tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with node(url) as system:
+        for key in "123":
+            await system.get(Counter, "a").add.options(idempotency_key=key)(1)
+    history = "history", "state.counter/a", "--journal", url, "--app", "tests.state_actor.kit"
+    output = await tool(*history)
+    assert "only its latest state" in output
+    assert "total=3" in output
+    assert "total=2" not in output
+    assert "total=3" in await tool(*history, "--at", "3")
+    earlier = await cli(*history, "--at", "2")
+    assert earlier.exit_code == 1
+    assert "only its latest state" in earlier.output
+
+
+async def test_an_api_a_client_and_a_batch_call_it(tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with node(url, listen="127.0.0.1:0") as system:
+        api = Api(system, entities={Counter: [Counter.add, Counter.total]}, authorize=lambda call: Allow("ann"))
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://test") as http:
+            for _ in range(2):
+                added = await http.post("/state.counter/a/add", json={"n": 2}, headers={"Idempotency-Key": "k"})
+                assert added.json() == 2
+        assert [await each for each in [system.get(Counter, "a").add.begin(1) for _ in range(3)]] == [3, 4, 5]
+
+        def call():
+            with Client(url) as client:
+                return client(client.get(Counter, "a").add(1))
+
+        assert await asyncio.to_thread(call) == 6
+        with pytest.raises(ActorkitError, match="only its latest state"):
+            Api(system, events={Counter: [Deleted]}, authorize=lambda call: Allow("ann"))
+
+
+class Contact(State):
+    mail: Sealed[str] | None = None
+
+
+class Customer(StateActor[Contact], name="state.customer"):
+    @command
+    def register(self, mail: Sealed[str]) -> None:
+        self.state.mail = mail
+
+    @query
+    def read(self) -> tuple[int, Sealed[str] | None]:
+        return self.version, self.state.mail
+
+
+async def test_a_sealed_value_is_stored_once_and_can_be_erased(tmp_path):
+    async with node(f"sqlite:///{tmp_path}/journal.db") as system, Vault(f"sqlite:///{tmp_path}/keys.db") as vault:
+        customer = system.get(Customer, "ann")
+        for _ in range(2):
+            await customer.register(await vault.seal("ann", "ann@example.org"))
+        version, mail = await customer.read()
+        assert version == 1
+        assert await vault.open(mail) == "ann@example.org"
+        await vault.erase("ann")
+        assert await vault.open((await customer.read())[1]) is None
+
+
+VISITS = SHOP.replace(
+    "@step",
+    """class Visits(State):
+    count: int = 0
+
+class Page(StateActor[Visits]):
+    @command
+    def visit(self) -> None:
+        self.state.count += 1
+
+@step""",
+).replace('        for id, cents', '        [await system.get(Page, "home").visit() for _ in range(3)]\n        for id, cents')
+
+
+async def test_diff_compares_the_latest_states(tmp_path, monkeypatch):
+    def diff():
+        monkeypatch.setattr(Repository.reset, "__defaults__", (VISITS, *Repository.reset.__defaults__[1:]))
+        repository = Repository(tmp_path, f"sqlite:///{tmp_path}/shop.db")
+        upcasting = VISITS.replace("[Visits])", "[Visits], version=2)")
+        upcasting += "upcasts(Page, version=1)(lambda fields: {'count': fields['count'] * 2})\n"
+        return repository.diff("--type", "Page", domain=upcasting)
+
+    status, report = await asyncio.to_thread(diff)
+    assert status == 1
+    [found] = report["entities"]
+    assert (found["entity"], found["field"], found["before"], found["after"]) == ("Page/home", "count", "3", "6")
+    assert "only the latest states" in json.dumps(report["notes"])
+
+
+@pytest.mark.slow
+async def test_release_0_4_0_runs_beside_it_and_its_tools_read_the_journal(tmp_path):
+    released = unpack_release("0.4.0", tmp_path / "released")
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with old(released, OLD_NODE.replace("sys.argv[1]", "sys.argv[1], shards=2, owns=False"), url) as process:
+        assert process.ready, process.said
+        async with node(url) as system:
+            await update(system, 3)
+            await system.get(Ledger, "l").add(1)
+        assert process.returncode is None
+        process.stdin.close()
+        await process.wait()
+    async with node(url) as system:
+        await trim(system)
+    copy = f"sqlite:///{tmp_path}/copy.db"
+    for arguments in (["verify", url], ["copy", url, copy], ["verify", copy]):
+        program = [sys.executable, "-c", "from actorkit.cli.main import main; main()", "journal", *arguments]
+        environment = os.environ | {"PYTHONPATH": str(released)}
+        done = await asyncio.to_thread(subprocess.run, program, cwd=released, env=environment, capture_output=True)
+        assert done.returncode == 0, done.stderr
+    async with node(copy) as system:
+        assert await system.get(Counter, "a").add(1) == 4
+        await trim(system)
