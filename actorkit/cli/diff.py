@@ -10,8 +10,8 @@ import click
 
 from actorkit import logs
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.node import module_name
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, table_of
+from actorkit.cli.user_code import module_name
 from actorkit.diff.comparing import Comparison, Report
 from actorkit.diff.reading import open_for_reading
 from actorkit.diff.revision import revision

@@ -10,8 +10,8 @@ import click
 
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_entity_class
-from actorkit.cli.node import import_modules
 from actorkit.cli.opened import as_json, journal_option, with_listing
+from actorkit.cli.user_code import import_modules
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
 from actorkit.journal.reading.events import event_at

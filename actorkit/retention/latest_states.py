@@ -8,6 +8,7 @@ window's worth. So a sweep lists two ranges: the starts that are new since the l
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,24 +16,25 @@ from typing import Any, Final
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Append, Store
+from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.removal import PendingOrigin, Removal
 from actorkit.persistence.key_filter import keys_window_us
 from actorkit.persistence.resent_calls import STATES_KEPT_S
+from actorkit.persistence.state_records import STATE_MAX_BYTES
 from actorkit.persistence.stream_starts import DELETED
-from actorkit.retention.sweeper import Job, Sweeper
+from actorkit.retention.sweeper import LISTED_AT_ONCE, Job, Sweeper
 from actorkit.retention.trimming import Trimmer
 from actorkit.sharding.shard import Shard
 
-_INTERVAL_S: Final = 1.0
+_INTERVAL_S: Final = 2.0
 _IDLE_INTERVAL_MAX_S: Final = 3600.0
 _JUMP_US: Final = 500_000
-_FIRST_RECORDS: Final = 8
-"""The records that are read of an entity before their size is known."""
+_STEP_STARTS: Final = 50_000
+_ROUND_RECORDS_MIN: Final = 2
 _ROUND_RECORDS: Final = 4_000
 """The most records that one transaction removes. It must keep up with the commits of a busy node."""
 _ROUND_BYTES: Final = 8 << 20
-_TRIMMED_MAX: Final = 100_000
+_ALL: Final = range(1, 1 << 62)
 _BEGINNING: Final = PendingOrigin(-1, "", 0)
 
 
@@ -41,7 +43,7 @@ class StateSweeper(Sweeper):
 
     _postponed_s = 60.0
     _postpones_needed = False
-    _interval_s = _first_s = _INTERVAL_S
+    _first_s = 0.5
 
     def __init__(self, job: Job) -> None:
         super().__init__(job)
@@ -50,6 +52,8 @@ class StateSweeper(Sweeper):
         self._listed = _BEGINNING
         """The last start that a sweep has handled. Earlier ones that are still pending wait for their keys."""
         self._shards: set[int] = set()
+        self._largest_bytes = STATE_MAX_BYTES
+        """The size of the largest record that was read lately. It limits how many are read at once."""
         self._has_news = asyncio.Event()
         self._has_news.set()
         self._busy_until_s = 0.0
@@ -121,52 +125,70 @@ class StateSweeper(Sweeper):
         if not shards <= self._shards or until_us < self._listed.time_us:
             self._listed = _BEGINNING
         self._shards = shards
-        trimmed: set[str] = set()
-        await self._trim_all(trimmer, sorted(self.faulty), until_us, trimmed)
+        await self._trim_all(trimmer, dict.fromkeys(sorted(self.faulty), _ALL), until_us)
         expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
         after = _BEGINNING
-        while expired_us > 0 and (starts := await self._list(partial(self._read, expired_us), after)):
-            await self._trim_all(trimmer, [start.stream for start in starts], until_us, trimmed)
+        while expired_us > 0 and (starts := await self._starts(after, expired_us)):
+            await self._trim_all(trimmer, _by_stream(starts), until_us)
             after = starts[-1]
-        while starts := await self._list(partial(self._read, until_us), self._listed):
-            await self._trim_all(trimmer, [start.stream for start in starts], until_us, trimmed)
+        while starts := await self._starts(self._listed, until_us):
+            await self._trim_all(trimmer, _by_stream(starts), until_us)
             self._listed = starts[-1]
 
-    async def _read(self, until_us: int, store: Store, **page: Any) -> list[PendingOrigin]:
-        removing = parts_of(store).removals
-        assert removing is not None
-        return await removing.read_origins(self.type, until_us=until_us, **page)
+    async def _starts(self, after: PendingOrigin, until_us: int) -> list[PendingOrigin]:
+        """List the next pending starts. Many pages make a step, so that one removal covers many of an entity's."""
 
-    async def _trim_all(self, trimmer: Trimmer, listed: list[str], until_us: int, trimmed: set[str]) -> None:
-        streams = dict.fromkeys(stream for stream in listed if stream not in trimmed)
-        if len(trimmed) < _TRIMMED_MAX:
-            trimmed.update(streams)
-        for batch in self._batches(streams):
-            await self._trim(trimmer, batch, until_us)
+        async def read(store: Store, **page: Any) -> list[PendingOrigin]:
+            removing = parts_of(store).removals
+            assert removing is not None
+            return await removing.read_origins(self.type, until_us=until_us, **page)
 
-    async def _trim(self, trimmer: Trimmer, streams: list[str], until_us: int) -> None:
-        """Remove all states of these entities that were replaced up to ``until_us``, in rounds."""
-        sizes: dict[str, int] = {}
+        starts: list[PendingOrigin] = []
+        while len(starts) < _STEP_STARTS:
+            page = await self._list(read, after)
+            starts += page
+            if len(page) < LISTED_AT_ONCE:
+                break
+            after = page[-1]
+        return starts
+
+    async def _trim_all(self, trimmer: Trimmer, listed: dict[str, range], until_us: int) -> None:
+        """Remove each entity's records before the last of its ``listed`` versions, in rounds."""
 
         async def plan(share: int, stream: str) -> Removal | None:
-            limit = _FIRST_RECORDS
-            if stream in sizes:
-                limit = max(min(_ROUND_RECORDS, _ROUND_BYTES // sizes[stream]) // share, _FIRST_RECORDS)
-            records = await self._services.store.read_stream(stream, after=0, limit=limit + 1)
+            versions = listed[stream]
+            most = max(min(_ROUND_RECORDS, _ROUND_BYTES // self._largest_bytes) // share, _ROUND_RECORDS_MIN)
+            # The record before the first listed one is the state that an earlier sweep has left.
+            records = await self._services.store.read_stream(stream, after=0, limit=min(len(versions), most) + 1)
             if not records:
                 return None
-            sizes[stream] = max(len(record.payload) + len(record.outcome or b"") for record in records)
+            self._note_sizes(records)
             shard = self._region.shard_of(stream)
-            removal = await trimmer.next_states(
-                shard.number, shard.epoch, records, until_us, has_more=len(records) > limit
-            )
+            has_more = records[-1].sequence < versions[-1] and len(records) > min(len(versions), most)
+            removal = await trimmer.next_states(shard.number, shard.epoch, records, until_us, has_more=has_more)
             if removal is not None:
-                for record in reversed(records):
-                    if record.type == DELETED.type and record.sequence <= removal.until + 1:
-                        # The copies go first. Once the records are gone, no sweep returns to this deletion.
-                        await self._erase(stream, record.sequence)
-                        break
+                listed[stream] = range(min(removal.until + 2, versions[-1]), versions.stop)
+                await self._erase_deleted(records, removal)
             return removal
 
-        while streams:
-            streams = await self._remove_once(streams, partial(plan, len(streams)))
+        for streams in self._batches(listed):
+            while streams:
+                streams = await self._remove_once(streams, partial(plan, len(streams)))
+
+    def _note_sizes(self, records: Sequence[Recorded]) -> None:
+        largest_bytes = max([len(record.payload) + len(record.outcome or b"") for record in records])
+        self._largest_bytes = max(largest_bytes, self._largest_bytes // 2)
+
+    async def _erase_deleted(self, records: Sequence[Recorded], removal: Removal) -> None:
+        """Remove the other copies of a deleted state first. Once the records are gone, no sweep returns to them."""
+        for record in reversed(records):
+            if record.type == DELETED.type and record.sequence <= removal.until + 1:
+                await self._erase(record.stream, record.sequence)
+                return
+
+
+def _by_stream(starts: Sequence[PendingOrigin]) -> dict[str, range]:
+    """Return the versions of each entity's starts. These ascend, because an entity's time never decreases."""
+    firsts = {start.stream: start.sequence for start in reversed(starts)}
+    lasts = {start.stream: start.sequence for start in starts}
+    return {stream: range(firsts[stream], last + 1) for stream, last in lasts.items()}

@@ -31,7 +31,7 @@ _LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
 
 The interval is long because each sweep lists every entity, and idempotency keys last for over a day anyway.
 """
-_LISTED_AT_ONCE: Final = 1_000
+LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
 _POSTPONED_MAX: Final = 100_000
 
@@ -109,7 +109,7 @@ class Sweeper(ABC):
 
     async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
         """Read the next page of a listing of this sweeper's partition."""
-        page = partial(read, after=after, limit=_LISTED_AT_ONCE)
+        page = partial(read, after=after, limit=LISTED_AT_ONCE)
         return await in_partition(self._services.store, self._partition, page)
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from enum import Enum
 from functools import partial
+from itertools import pairwise
 from operator import getitem
 from types import BuiltinFunctionType, CodeType, FunctionType, GenericAlias, MemberDescriptorType, ModuleType
 from typing import Any, Final
@@ -59,6 +60,7 @@ _IMMUTABLE: Final[frozenset[Any]] = frozenset(
 )
 _CODE: Final = (type, FunctionType, BuiltinFunctionType, property, classmethod, staticmethod)
 _DECIMAL_DEFAULTS: Final = (28, decimal.ROUND_HALF_EVEN)
+_READS_ATTRIBUTE: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"})
 _ABSENT: Final = object()
 
 
@@ -126,6 +128,9 @@ class ViewInputs:
                         raise _Uncovered(f"{cls.__name__}.{name}")
                     methods.append(member)
         for method in methods:
+            if entity.entity_type.keeps_state and _sets_nothing_on_self(method.__code__):
+                # The attributes that such a command sets are those of the state.
+                continue
             for each in _instructions(method.__code__):
                 if each.opname == "STORE_ATTR" and each.argval in self._names:
                     raise _Uncovered(f"the attribute {each.argval}, which {method.__qualname__} sets")
@@ -242,6 +247,22 @@ def _is_data(value: object) -> bool:
     if value is _ABSENT or value is msgspec.UNSET or cls.__module__ in _DECLARING_MODULES:
         return False
     return not issubclass(cls, (*_CODE, ModuleType, MemberDescriptorType))
+
+
+def _sets_nothing_on_self(code: CodeType) -> bool:
+    """Return whether a method uses its first parameter only to read attributes, and to assign ``state``."""
+    if not code.co_argcount:
+        return False
+    own = code.co_varnames[0]
+    for load, use in pairwise(_instructions(code)):
+        if "LOAD_FAST" not in load.opname and load.opname != "LOAD_DEREF":
+            continue
+        # Since Python 3.13, one instruction may load two variables.
+        names: Any = load.argval if load.argval.__class__ is tuple else (load.argval,)
+        is_harmless = use.opname in _READS_ATTRIBUTE or (use.opname, use.argval) == ("STORE_ATTR", "state")
+        if own in names[:-1] or (own == names[-1] and not is_harmless):
+            return False
+    return True
 
 
 def _is_special(name: str) -> bool:

@@ -175,7 +175,7 @@ async def test_a_transaction_commits_or_aborts_both_kinds_of_entity(actor_system
     assert {id: entry.value for id, entry in view.items().items()} == {"b": 1}
 
 
-# ---------------------------------------------------------------------------------------------------------------- values
+# --------------------------------------------------------------------------------------------------------------- values
 
 
 @dataclasses.dataclass
@@ -427,7 +427,7 @@ async def test_a_generic_base_class_shares_its_commands(actor_system):
     assert await tally.add() == 1
 
 
-# -------------------------------------------------------------------------------------------------------------- the past
+# ------------------------------------------------------------------------------------------------------------- the past
 
 
 async def test_the_past_is_refused_even_before_it_is_removed(actor_system):
@@ -447,3 +447,18 @@ async def test_the_past_is_refused_even_before_it_is_removed(actor_system):
         await anext(system.events(Counter, "a"))
     history = read_history(system.store, "state.counter/a", Counter.entity_type, after=0)
     assert [(each.version, each.state["total"]) async for each in history] == [(2, 2)]
+
+
+def test_a_view_gets_checkpoints_unless_it_reads_an_attribute_of_the_instance():
+    class Caching(StateActor[Count], name="state.caching"):
+        @command
+        def add(self) -> None:
+            self.total += 1
+
+        @published
+        def shown(self) -> int:
+            return self.total
+
+    assert Counter.total.identity != Caching.shown.identity
+    assert Counter.total.inputs().uncovered == ""
+    assert "total" in Caching.shown.inputs().uncovered

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
 
+import asyncpg
 import httpx
 import pytest
 
@@ -95,6 +96,11 @@ async def test_a_backup_and_a_copy_have_the_latest_states_and_the_keys(database,
     async with node(database.url) as system:
         await update(system, 1)
     copy = f"sqlite:///{tmp_path}/copy.db"
+    if database.engine == "PostgreSQL":
+        server, schema = database.place
+        connection = await asyncpg.connect(server)
+        await connection.execute(f'DROP SCHEMA "{schema}" CASCADE')
+        await connection.close()
     await tool("journal", "restore", database.url, tmp_path / "backup")
     await tool("journal", "copy", database.url, copy)
     async with node(copy) as system:
@@ -200,7 +206,9 @@ class Page(StateActor[Visits]):
         self.state.count += 1
 
 @step""",
-).replace('        for id, cents', '        [await system.get(Page, "home").visit() for _ in range(3)]\n        for id, cents')
+).replace(
+    "        for id, cents", '        [await system.get(Page, "home").visit() for _ in range(3)]\n        for id, cents'
+)
 
 
 async def test_diff_compares_the_latest_states(tmp_path, monkeypatch):

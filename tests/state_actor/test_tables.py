@@ -1,5 +1,7 @@
 """A ``Table`` that follows the latest state."""
 
+from functools import partial
+
 import pytest
 import sqlalchemy as sa
 from structlog.testing import capture_logs
@@ -67,7 +69,7 @@ async def test_a_table_has_the_latest_states_whichever_it_has_seen(database, tmp
         await c.add(4)
         await d.replace(2_000)
         for id in "abcd":
-            await until(lambda id=id: trimmed(system, id))
+            await until(partial(trimmed, system, id))
         for place in (url, f"sqlite:///{tmp_path}/rebuilt.db"):
             async with Projections(system, place, [Totals, Notes]) as projections:
                 assert await rows(projections, Totals) == [("a", 7), ("c", 4)]
