@@ -38,7 +38,7 @@ from tests.system import application as app
 from tests.system.databases import cli
 from tests.system.deployment import SHARDS, Deployment
 from tests.system.machine import PATIENCE_S, check, eventually
-from tests.system.model import SCHEDULE, Model, Shopper
+from tests.system.model import KEY_WINDOW_H, SCHEDULE, Model, Shopper
 
 _WAITS_FOR = {
     "permit": "signal Permit",
@@ -657,6 +657,13 @@ async def only_the_ordered_projection_waits(model: Model, real: Deployment, shop
 
 def partition_of(model: Model, shopper: str) -> int:
     return shard_of(f"Shopper/{shopper}", SHARDS) % model.partitions
+
+
+async def cards_keep_no_past(model: Model, real: Deployment) -> None:
+    """After a sweep, only a key that has not expired may keep an earlier state."""
+    for id, changed_h in model.journal.cards_changed_h.items():
+        if changed_h + KEY_WINDOW_H <= model.now_h:
+            assert len(await real.node.system.store.read_stream(f"StampCard/{id}", after=0, limit=100)) == 1, id
 
 
 def removed_runs_leave_the_archive(model: Model, real: Deployment, cleanup: Cleanup) -> None:

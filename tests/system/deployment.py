@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -28,6 +29,7 @@ from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.readmodel import Hold, checkpoint_rows, checkpoint_writer
+from actorkit.retention import latest_states
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
@@ -188,6 +190,8 @@ class Deployment:
         # This journal is too small and too short-lived to get view checkpoints by itself.
         self._patches.setattr(checkpoint_rows, "RECORDS_MIN", 1)
         self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
+        # A node would distrust a skip of the clock for some seconds, and keep replaced states until then.
+        self._patches.setattr(latest_states, "_JUMP_US", math.inf)
         self._patches.setattr(app, "OPEN_KIOSKS", [])
         await self.vault.start()
         async with self.books.begin() as db:

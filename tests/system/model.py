@@ -176,6 +176,7 @@ class Journal:
     basket_versions: Counter[str] = field(default_factory=Counter)
     cards: dict[str, int] = field(default_factory=dict)
     """The stamps on each card that exists."""
+    cards_changed_h: dict[str, int] = field(default_factory=dict)
     runs: dict[str, Run] = field(default_factory=dict)
     bookings: dict[str, list[Run]] = field(default_factory=dict)
     """For each seat, the run that has held it and the forks that copied that step, even after their removal."""
@@ -351,10 +352,12 @@ class Model:
         if key not in self.journal.replies:
             self.used_cards.add(card)
             self.journal.cards[card] = self.journal.cards.get(card, 0) + stamps
+            self.journal.cards_changed_h[card] = self.now_h
             self.journal.replies[key] = self.journal.cards[card]
         return self.journal.replies[key]
 
     def redeem(self, card: str, shopper: str) -> None:
+        self.journal.cards_changed_h[card] = self.now_h
         self.deposit(shopper, self.journal.cards.pop(card), self.request)
 
     def address(self, subject: str) -> str | None:

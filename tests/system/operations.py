@@ -604,6 +604,7 @@ async def retention(model: Model, real: Deployment) -> None:
     await real.outwait_terminations()
     await real.sweep()
     model.sweep()
+    await checks.cards_keep_no_past(model, real)
 
 
 @operation(weight=3)

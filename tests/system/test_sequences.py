@@ -96,7 +96,7 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.stamp("card-1", 3), op.buy_stamp("card-1", "ann", 5), op.buy_stamp("card-2", "ann", 0), op.back_up(),
         op.retention(), op.retry_stamp(), op.stamp("card-1", 1), op.restore(), op.retry_stamp(), op.pass_time(31),
         op.archive(), op.retention(), op.stamp("card-1", 1), op.redeem("card-1", "bob"), op.retry_stamp(),
-        op.release("after diff"), op.copy_journal(), op.stamp("card-1", 1),
+        op.copy_journal(), op.pass_time(31), op.retention(), op.stamp("card-1", 1),
     ],
     "a sharded actor follows its shard, and its fence rises after a restore": [
         op.back_up(), *(op.visit_kiosk(each, "card-1") for each in op.KIOSKS), op.toggle_second_node(),
@@ -108,7 +108,7 @@ ON_SQLITE: dict[str, list[Step]] = {
     ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
-        op.buy("order-1", "ann"), op.engrave("gift-1"), op.release("after diff"),
+        op.buy("order-1", "ann"), op.engrave("gift-1"), op.stamp("card-1", 1), op.release("after diff"),
     ],
     "running and queued jobs outlast all kinds of maintenance": [
         *map(op.engrave, op.GIFTS), op.back_up(), op.stop_engraving("gift-1", "cancel"), op.release("at once"),
@@ -129,7 +129,8 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.crash_during(op.ask("repair-1", "ann", 0), 3, "before"),
     ],
     "a crash stamps a card once, also through a sharded actor": [
-        op.crash_during(op.stamp("card-1", 3), 1, "after"), op.crash_during(op.buy_stamp("card-1", "ann", 0), 1, "after"),
+        op.crash_during(op.stamp("card-1", 3), 1, "after"),
+        op.crash_during(op.buy_stamp("card-1", "ann", 0), 1, "after"),
         op.crash_during(op.visit_kiosk("kiosk-1", "card-1"), 1, "after"),
         op.crash_during(op.redeem("card-1", "bob"), 2, "before"),
     ],
