@@ -216,7 +216,8 @@ async def open_store(store: Store, options: NodeOptions, shutdown: Shutdown) -> 
         await check_supported(store)
     if not read_only:
         # This comes first, because a release that is refused must not become known to the journal.
-        await check_interfaces(store, [*declared.values(), *sharded_types(options.entities)], owns=owns)
+        called = [*declared.values(), *sharded_types(options.entities, declared)]
+        await check_interfaces(store, called, owns=owns)
     schemas, newer = await check_schemas(
         store,
         declared,
@@ -356,7 +357,8 @@ async def assemble(
         randomness=randomness,
         overrides=options.overrides,
     )
-    actor_types = sharded_types(options.entities)
+    entity_types = declared_types(options.entities)
+    actor_types = sharded_types(options.entities, entity_types)
     sharded = ShardedHost(
         region,
         cluster,
@@ -385,11 +387,12 @@ async def assemble(
     presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
     clustering = Clustering(cluster, remoting, region, read_model, presences)
     # The same types as in ``open_store``, so that a node which restarts recognizes its own release.
-    publish_interface(cluster, [*declared_types(options.entities).values(), *actor_types])
+    publish_interface(cluster, [*entity_types.values(), *actor_types])
     clustering.start()
     shutdown.add(Stage.JOINING, partial(_finish_joining, cluster, region, runtime, settings.sharding.drain_timeout_s))
     shutdown.add(Stage.LEAVING, cluster.leave)
     shutdown.add(Stage.HAND_OFF, clustering.leave)
+    shutdown.add(Stage.ENTITIES, partial(_say_stopped, clustering, sharded))
     shutdown.add(Stage.ENTITIES, region.stop)
     shutdown.add(Stage.READ_MODEL, presences.close)
     shutdown.add(Stage.READ_MODEL, read_model.stop)
@@ -454,6 +457,12 @@ async def _finish_joining(cluster: Cluster, region: Region, runtime: ActorRuntim
             await cluster.joined()
             if [member.node for member in cluster.up] == [cluster.myself.node]:
                 await region.leases.served()
+
+
+def _say_stopped(clustering: Clustering, sharded: ShardedHost) -> None:
+    # Calls to entities need no last message, because they can be resent in doubt.
+    if sharded.counts():
+        clustering.incoming.say_stopped()
 
 
 def _fences(store: Store) -> Fences:

@@ -723,6 +723,7 @@ class ActorSystem:
 
         Raises:
             ValueError: Both or neither of `version` and `time_us` were given.
+            ConfigurationError: The class is a `StateActor`, which keeps no past.
             VersionNotReached: The version does not exist yet.
             EventError: This program cannot read or apply one of the events.
             JournalError: The journal or its archive cannot be read.
@@ -761,6 +762,7 @@ class ActorSystem:
             after: The last version that the reader has seen. 0 starts with the first event.
 
         Raises:
+            ConfigurationError: The class is a `StateActor`, which keeps no past.
             VersionNotReached: From the iteration, if the entity has not reached version `after`.
             EventError: From the iteration, if this program cannot read an event.
             Overloaded: From the iteration, if this node follows `ShardingSettings.followed_max_entities` already.
@@ -769,6 +771,7 @@ class ActorSystem:
         if not isinstance(after, int) or not 0 <= after < 2**63:
             raise ValueError(f"after is {after!r}, which is not a version. Pass a whole number, 0 or greater.")
         entity_type = self._registered(cls)
+        entity_type.require_past("follow its events")
         return self._event_feeds.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
     def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:

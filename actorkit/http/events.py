@@ -62,6 +62,7 @@ class EventsRoute(Route):
         self, cls: type[Any], listed: Collection[type[Event]], streams: Streams, settings: ApiSettings
     ) -> None:
         entity_type = entity_type_of(cls)
+        entity_type.require_past("follow its events")
         super().__init__(cls, entity_type.name, "events", "Follow the events of an entity.")
         known: list[type[Event]] = [*entity_type.events, Deleted]
         if not isinstance(listed, Collection) or not listed or any(event not in known for event in listed):

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final
 
 from actorkit import logs
@@ -195,28 +196,24 @@ class Cell:
             return False
         turn = self._turn_for(call, activation)
         if turn is not None and not self._begin(turn):
-            self._start_task(turn)
+            self.wake()
         return True
 
     def wake(self, _: object = None) -> None:
-        if self.task is None:
-            self._start_task(None)
-
-    def _start_task(self, begun: Turn | None) -> None:
-        around = self.around
         if self.task is not None:
-            # A handler that ran at once has woken the cell, and then has returned a coroutine.
-            self.task.cancel()
+            return
+        around = self.around
         # Not loop.create_task, whose factory may start the task eagerly, inside the router.
-        self.task = asyncio.Task(self._work(begun), loop=around.loop, name="actorkit.sharded", context=around.variables)
+        self.task = asyncio.Task(self._work(), loop=around.loop, name="actorkit.sharded", context=around.variables)
         if not around.busy:
             around.watch()
         around.busy[self] = None
 
-    async def _work(self, turn: Turn | None) -> None:
+    async def _work(self) -> None:
         task = self.task
         assert task is not None
-        is_begun = turn is not None
+        # A function that ran at once may have returned a coroutine.
+        is_begun = self.turn is not None
         has_more = True
         for _ in range(self.around.actors.turn_messages):
             turn = self.turn or self._next()
@@ -271,7 +268,7 @@ class Cell:
         except BaseException as error:  # noqa: BLE001 - as above
             self._end(turn, None, error)
             return True
-        if hasattr(type(result), "__await__"):
+        if hasattr(result, "__await__"):
             turn.keep(result)
             return False
         self._end(turn, result, None)
@@ -283,6 +280,8 @@ class Cell:
             activation = self.activation
             if activation is None:
                 return self._starting_turn()
+            if not (self.mailbox or self.passing or self.paused or activation.stop_reason):
+                return None
             if not self.around.has_lease():
                 activation.stop("lease-lost")
             elif self.paused and not self.passing:
@@ -293,8 +292,7 @@ class Cell:
                 self.turn = Turn(self.pid, _STOPPED, _stop, (activation,), self._variables, limit_s)
                 return self.turn
             queue = self.passing or self.mailbox
-            if not queue:
-                return None
+            assert queue
             item = queue.popleft()
             if isinstance(item, Timer):
                 return self._timer_turn(item, activation)
@@ -307,7 +305,7 @@ class Cell:
         turn = Turn(self.pid, name, function, args, self._variables, now_s + settings.handler_limit_s)
         if self.paused:
             turn.is_late = True
-            turn.limit_s = now_s + settings.drain_timeout_s
+            turn.drained_s = now_s + settings.drain_timeout_s
         self.turn = turn
         return turn
 
@@ -329,7 +327,7 @@ class Cell:
         self.counts.calls += 1
         turn = self._new_turn(call.handler.name, call.handler.invoke, (activation.actor, *call.args), now_s)
         turn.call = call
-        if call.deadline > turn.limit_s and not self.paused:
+        if call.deadline > turn.limit_s:
             turn.limit_s = call.deadline
         if call.trace is not NO_TRACE:
             turn.context.run(ambient.set, call.trace)
@@ -400,7 +398,7 @@ class Cell:
             if error is None:
                 what = "returned a reply that cannot be sent:"
                 # A copy, because a local caller must not share the actor's state, and a remote reply leaves later.
-                call.reply(call.handler.signature.reply.store(result, "reply", False)[1])
+                call.reply(call.handler.signature.reply.keep(result, "reply")[1])
             elif isinstance(error, Rejected):
                 what = "raised a rejection that cannot be sent:"
                 call.fail(_copy_of(error, str(self.pid)))
@@ -478,11 +476,13 @@ class Cell:
         self._must_restart = False
         turn = self.turn
         if turn is not None and turn.name is not _STOPPED:
-            turn.limit_s = min(turn.limit_s, self.around.loop.time() + self.around.settings.drain_timeout_s)
+            turn.drained_s = self.around.loop.time() + self.around.settings.drain_timeout_s
         self.wake()
 
     def resume(self) -> None:
         self.paused = None
+        if self.turn is not None:
+            self.turn.drained_s = inf
         self.wake()
 
     def lose(self) -> None:
@@ -501,16 +501,17 @@ class Cell:
         if self.task.done():
             # Somebody else has cancelled the task before its first step.
             self._abandon()
-        elif turn is None or now_s < turn.limit_s:
+        elif turn is None:
             pass
         elif turn.interruption:
-            _log.error("sharded.not_cancelled", actor=str(self.pid), handler=turn.name, waited_s=_CANCEL_GRACE_S)
-            self._abandon()
-        elif turn.name is _STOPPED:
-            self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
-        elif self.paused:
+            if now_s >= turn.limit_s:
+                _log.error("sharded.not_cancelled", actor=str(self.pid), handler=turn.name, waited_s=_CANCEL_GRACE_S)
+                self._abandon()
+        elif now_s >= turn.drained_s:
             self._interrupt(turn, "its shard had to move, and it exceeded ShardedSettings.drain_timeout_s")
-        else:
+        elif now_s >= turn.limit_s and turn.name is _STOPPED:
+            self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
+        elif now_s >= turn.limit_s:
             self._interrupt(turn, "it exceeded ShardedSettings.handler_limit_s")
 
     def _interrupt(self, turn: Turn, why: str) -> None:

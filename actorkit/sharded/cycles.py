@@ -52,7 +52,7 @@ def break_cycles(
     """Fail the calls that wait for ``turn`` while ``turn`` waits for them. ``turn_of`` finds other local turns."""
     before = turn.suspects or {}
     turn.suspects = {}
-    own_end_s = turn.limit_s
+    own_end_s = min(turn.limit_s, turn.drained_s)
     if turn.call is not None and not turn.call.has_ended:
         own_end_s = min(own_end_s, turn.call.deadline)
     reached = _reached(turn, turn_of)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any
 
 from actorkit._util import program
@@ -13,11 +13,12 @@ from actorkit.sharded.actor import ShardedActor
 from actorkit.sharded.declaration import ShardedType, sharded_type_of
 
 
-def sharded_types(listed: Iterable[type[Any]]) -> list[ShardedType]:
-    """Return the program's sharded types. Of several with one name, only those in ``listed`` count."""
+def sharded_types(listed: Iterable[type[Any]], entity_names: Container[str]) -> list[ShardedType]:
+    """Return the program's sharded types. One that shares its name counts only if it is in ``listed``."""
     by_name: dict[str, list[ShardedType]] = {}
     for declared in _declared(ShardedActor):
-        by_name.setdefault(declared.name, []).append(declared)
+        if declared.name not in entity_names:
+            by_name.setdefault(declared.name, []).append(declared)
     chosen = list(filter(None, map(sharded_type_of, listed)))
     for declared in chosen:
         by_name.pop(declared.name, None)

@@ -11,6 +11,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from math import inf
 from typing import Any, Final
 
 from actorkit._util.spans import ActorSpan
@@ -24,10 +25,21 @@ current_turn: Final[ContextVar[Turn | None]] = ContextVar("actorkit_turn", defau
 class Turn:
     """One run of the user's code."""
 
-    __slots__ = (
-        *("_coroutine", "args", "call", "calls", "context", "function", "has_ended", "interruption", "is_late"),
-        *("is_use", "limit_s", "name", "pid", "span", "suspects", "task"),
-    )
+    # Most turns never change these, and setting them for each would cost a tenth of a call.
+    call: Call[Any] | None = None
+    span: ActorSpan | None = None
+    calls: list[Call[Any]] | None = None
+    """The calls to sharded actors that the turn has made. Some may have ended."""
+    suspects: dict[Call[Any], Call[Any]] | None = None
+    """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in it."""
+    drained_s = inf
+    """The time at which the turn is cancelled because its shard must move."""
+    interruption = ""
+    """Why actorkit has cancelled the turn, if it has."""
+    is_late = False
+    """True if the turn began after its shard had begun to move."""
+    is_use = True
+    """False for a timer that does not keep its actor alive."""
 
     def __init__(
         self,
@@ -46,19 +58,7 @@ class Turn:
         self.context.run(current_turn.set, self)
         self.limit_s = limit_s
         """The loop's time at which the turn is cancelled, or abandoned if it was cancelled before."""
-        self.call: Call[Any] | None = None
-        self.span: ActorSpan | None = None
         self.task: asyncio.Task[None] | None = None
-        self.calls: list[Call[Any]] | None = None
-        """The calls to sharded actors that the turn has made. Some may have ended."""
-        self.suspects: dict[Call[Any], Call[Any]] | None = None
-        """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in it."""
-        self.interruption = ""
-        """Why actorkit has cancelled the turn, if it has."""
-        self.is_late = False
-        """True if the turn began after its shard had begun to move."""
-        self.is_use = True
-        """False for a timer that does not keep its actor alive."""
         self.has_ended = False
         self._coroutine: Coroutine[Any, Any, Any] | None = None
 
@@ -110,7 +110,9 @@ class Turn:
     def end(self) -> None:
         """Drop all references. Tasks and timers that the turn has started keep the turn alive."""
         self.has_ended = True
-        self.call = self.calls = self.suspects = self.task = self._coroutine = None
+        self.call = self.task = self._coroutine = None
+        if self.calls is not None:
+            self.calls = self.suspects = None
         # The context refers to the turn, so without this each turn would be left to the garbage collector.
         del self.context, self.function, self.args
 

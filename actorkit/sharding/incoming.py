@@ -251,6 +251,15 @@ class Incoming:
             self.loop.call_soon(self._send_returns)
         self._returns.setdefault(sender, {})[number] = acted
 
+    def say_stopped(self) -> None:
+        """Tell all peers that this node runs no more calls. Call it after the region has stopped.
+
+        A busy peer may send calls until the connection closes. It could not tell whether an actor has run them.
+        """
+        self.send_replies()
+        for address in sorted(peer.address for peer in self._remoting.peers):
+            self._remoting.send(address, RemoteReturn((), (), is_last=True), inf)
+
     def _send_returns(self) -> None:
         returns = self._returns
         self._returns = {}

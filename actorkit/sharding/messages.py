@@ -103,6 +103,8 @@ class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     numbers: tuple[_Count, ...]
     acted: tuple[_Count, ...] = ()
     """The subset of ``numbers`` whose calls may have taken effect, and must be deduplicated when they are resent."""
+    is_last: bool = False
+    """True if the sender has stopped, and has run none of the calls to sharded actors that it has not answered."""
 
 
 class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shards-owned"):

@@ -338,7 +338,10 @@ class Region:
         loop = self._loop
         if running_loop() is not loop:
             call.close()
-            raise elsewhere(f"{call!r}")
+            error = elsewhere(f"{call!r}")
+            if call.handler.kind.is_sharded:
+                raise RuntimeError(f"{error} A workflow function must call a ShardedActor from a @step.")
+            raise error
         if here.decision is not None:
             raise RuntimeError(
                 f"{call!r} was begun inside a handler, which cannot wait for a reply. Pass it to self.send(...) "
@@ -645,7 +648,7 @@ class Region:
         """Return a handler of an entity or a sharded actor by its stored name. Raises ``ConfigurationError``."""
         if not name:
             return DELIVERY
-        if entity_type not in self._types and self.actors.has_type(entity_type):
+        if entity_type not in self._types and self.actors.has_type(entity_type) and not self.is_entity_type(entity_type):
             return self.actors.handler(entity_type, name)
         handlers = (self._types.get(entity_type) or self.known(entity_type)).by_stored_name
         if name not in handlers:

@@ -104,6 +104,8 @@ class Router:
 
     def _returned(self, peer: Peer, message: RemoteReturn) -> None:
         self._routing.returned(peer.address, message.numbers, frozenset(message.acted))
+        if message.is_last:
+            self._routing.stopped(peer.address)
         self.carry_out()
 
     def _answered(self, peer: Peer, message: RemoteReply) -> None:

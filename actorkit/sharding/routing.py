@@ -204,6 +204,12 @@ class Routing:
                 shard.owner_returns_calls = True
             self.resume(shard)
 
+    def stopped(self, node: str) -> None:
+        """Send ``node`` no more calls, and requeue the calls to sharded actors that crossed its last message."""
+        self._connected.discard(node)
+        in_flight = self._in_flight.get(node, {})
+        self.returned(node, [number for number, sent in in_flight.items() if sent.call.handler.kind.is_sharded], ())
+
     def _requeue(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
         back: list[Dispatch] = []
         for number in numbers:

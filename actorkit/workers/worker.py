@@ -41,7 +41,7 @@ class Worker:
 
     A step that is stopped or times out is cancelled first. Its process is killed and replaced if the step does not end
     within `kill_after_s`, or if a program or a thread that a step or a dependency has started is still there. Programs
-    die with the process, unless they have left its process group, as with `start_new_session=True` or `timeout(1)`.
+    die with the process. On Linux, so do those that the step has moved out of its process group.
 
     Without `modules`, steps run in this process, with the system's dependency overrides and with `faked`. That suits
     tests and works on virtual time, but cannot stop a step by force.

@@ -1,3 +1,5 @@
+import asyncio
+
 import pytest
 
 from actorkit import ActorSystem
@@ -23,3 +25,15 @@ async def system():
         await system.served()
         yield system
     assert fatal == []
+
+
+@pytest.fixture
+def start(simulated_cluster):
+    """A function that starts simulated nodes, and waits until they have their shards."""
+
+    async def start(nodes=3, **options):
+        cluster = await simulated_cluster(actors.Probe, actors.Shelf, nodes=nodes, **options)
+        await asyncio.sleep(3)
+        return cluster
+
+    return start

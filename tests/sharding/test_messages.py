@@ -51,7 +51,7 @@ ERRORS: st.SearchStrategy[CallError] = st.one_of(
     st.builds(Overloaded, TEXT, limit=COUNT, retry_after_s=st.floats(0, 1e6), setting=TEXT),
     st.builds(
         lambda cls, target, why: cls(target, why),
-        st.sampled_from([Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown, UnreadableReply]),
+        st.sampled_from([Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown, UnreadableReply, ActorFailed]),
         TEXT,
         TEXT,
     ),
