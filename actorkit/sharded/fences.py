@@ -11,7 +11,6 @@ import asyncio
 from typing import Final
 
 from actorkit._util.tasks import Tasks, log_crash
-from actorkit.errors import JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
 from actorkit.logs import get_logger
@@ -67,7 +66,7 @@ class FenceSource:
             try:
                 async with asyncio.timeout(self._timeout_s):
                     fence = await fences.next_fence(self._services.clock.wall_us())
-            except (JournalError, TimeoutError) as error:
+            except Exception as error:  # noqa: BLE001 - the actors that wait would otherwise never start
                 problem = str(error) or f"the journal has not answered within {self._timeout_s:g} s"
                 if problem != self.problem:
                     _log.warning("sharded.no_fence", why=problem)

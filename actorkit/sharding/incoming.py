@@ -20,7 +20,15 @@ from typing import Any, Final
 import msgspec
 
 from actorkit._util.deadlines import LATE_MAX_S, Bucket, Deadlines
-from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
+from actorkit.errors import (
+    ActorFailed,
+    CallError,
+    ConfigurationError,
+    HandlerFailed,
+    OutcomeUnknown,
+    Unavailable,
+    WireError,
+)
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.failures import failure_of
@@ -204,6 +212,8 @@ class Incoming:
         try:
             reply = call.handler.signature.reply.encode(value)
         except Exception as failure:  # noqa: BLE001 - a reply that cannot be encoded is the handler's failure
+            if call.handler.kind.is_sharded:
+                return ActorFailed(str(call.pid), f"its reply cannot be encoded: {failure}")
             return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {failure}")
         writes = call.handler.kind.writes
         if len(reply) <= _SMALL_BYTES:

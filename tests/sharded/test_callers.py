@@ -58,16 +58,16 @@ async def test_an_api_serves_an_actor_and_tells_the_truth_about_failures(node):
     hooks.update(reject=reject, fail=lambda _: {}["secret"])
     kinds = []
     async with with_aiohttp(api_of(node, kinds)) as base, client_of(base) as http:
-        assert await (await http.post("probe/p/add", json={"item": 4})).json() == 1
-        assert await (await http.post("probe/p/read", json={})).json() == [4]
+        assert (await http.post("probe/p/add", json={"item": 4})).json() == 1
+        assert (await http.post("probe/p/read", json={})).json() == [4]
         assert kinds == ["command", "query"]
-        assert (await http.post("probe/p/add", json={"item": "four"})).status == 400
-        assert (await http.post("probe/p/do", json={"name": "reject"})).status == 409
+        assert (await http.post("probe/p/add", json={"item": "four"})).status_code == 400
+        assert (await http.post("probe/p/do", json={"name": "reject"})).status_code == 409
         keyed = await http.post("probe/p/add", json={"item": 5}, headers={"Idempotency-Key": "k"})
-        assert keyed.status == 400
+        assert keyed.status_code == 400
         failed = await http.post("probe/p/do", json={"name": "fail"})
-        assert failed.status == 500
-        text = await failed.text()
+        assert failed.status_code == 500
+        text = failed.text
         assert "not executed" not in text
         assert "secret" not in text
     assert details("add") == [4]
