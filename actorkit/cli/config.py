@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
 
 import click
 
@@ -145,7 +145,7 @@ def password_source(file: Given | None, function: Given | None) -> PasswordSourc
         raise ConfigError(f"{function.place} must name a function as MODULE:NAME, such as shop.secrets:fetch_token.")
     from actorkit.cli.user_code import named
 
-    return named(str(function.value), function.place, "function", callable)
+    return cast("PasswordSource", named(str(function.value), function.place, "function", callable))
 
 
 def tls_of(certificate: Given | None, key: Given | None, authority: Given | None) -> TlsContexts | None:
@@ -176,7 +176,9 @@ def current_password(source: PasswordSource) -> str:
 
     async def ask() -> object:
         result = source()
-        return await result if isawaitable(result) else result
+        if isawaitable(result):
+            return await result
+        return result
 
     try:
         password = asyncio.run(ask())
@@ -189,7 +191,9 @@ def current_password(source: PasswordSource) -> str:
 
 def load(file: str | None) -> Config:
     """Read the file, if there is one."""
-    return Config(read_entries(Path(file)) if file else {})
+    if not file:
+        return Config({})
+    return Config(read_entries(Path(file)))
 
 
 def use(context: click.Context, config: Config) -> None:
@@ -201,7 +205,7 @@ def current_config() -> Config:
     """Return the configuration of the running command. One without ``--config`` still reads the variable."""
     context = click.get_current_context(silent=True)
     if context is not None and _META in context.meta:
-        return context.meta[_META]
+        return cast("Config", context.meta[_META])
     return load(os.environ.get("ACTORKIT_CONFIG"))
 
 

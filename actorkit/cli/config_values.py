@@ -11,7 +11,7 @@ from contextlib import suppress
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -23,7 +23,8 @@ S = TypeVar("S")
 
 _SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([KMG])iB?", re.ASCII | re.IGNORECASE)
 _UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
-_BOOLEANS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_TRUE: Final = ("true", "yes", "on", "1")
+_FALSE: Final = ("false", "no", "off", "0")
 _MAY_BE_ZERO: Final = frozenset({"restarts_max"})
 
 
@@ -70,7 +71,9 @@ class Setting:
             text = "a number from 0"
         else:
             return ""
-        return f'{text}, or "none"' if self.is_optional else text
+        if self.is_optional:
+            text += ', or "none"'
+        return text
 
     def convert(self, given: Given) -> object:
         """Return the value for the field. Text is accepted for every kind, because a variable holds nothing else."""
@@ -91,7 +94,9 @@ class Setting:
         if self.choices:
             return self.choices[text]
         if self.kind is bool:
-            return _BOOLEANS[text]
+            if text not in _TRUE + _FALSE:
+                raise ValueError
+            return text in _TRUE
         return self._number(text)
 
     def _number(self, text: str) -> float:
@@ -108,7 +113,9 @@ class Setting:
         # Where a point separates thousands, "10.000" does not mean 10.
         if not number.is_integer() or re.fullmatch(r"\d+\.\d{3}", text):
             raise ValueError
-        return int(text) if text.isdecimal() else int(number)
+        if text.isdecimal():
+            return int(text)  # A float would round a large number.
+        return int(number)
 
 
 def _is_group(value: object) -> bool:
@@ -125,9 +132,9 @@ def _annotations(cls: type[Any]) -> dict[str, Any]:
     return {each.name: hints[each.name] for each in dataclasses.fields(cls)}
 
 
-def settings_in(defaults: Any, within: Key = ()) -> Iterator[tuple[Key, Setting]]:
+def settings_in(defaults: object, within: Key = ()) -> Iterator[tuple[Key, Setting]]:
     """Yield the settings of an object, and of the groups in it."""
-    cls: Any = type(defaults)
+    cls = cast("type[Any]", type(defaults))
     for name, annotation in _annotations(cls).items():
         default = getattr(defaults, name)
         if _is_group(default):
@@ -146,8 +153,7 @@ def _setting(name: str, annotation: Any, default: object) -> Setting:
 
 def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
     """Return ``defaults`` with the given values. Everything else keeps its default, also in a group that changes."""
-    original: Any = defaults
-    cls: Any = type(defaults)
+    cls = cast("type[Any]", type(defaults))
     changes: dict[str, object] = {}
     places: list[str] = []
     for name, annotation in _annotations(cls).items():
@@ -159,8 +165,8 @@ def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
             changes[name] = _setting(name, annotation, default).convert(given[key])
             places.append(given[key].place)
     # The constructor, unlike msgspec's `replace`, runs the checks of the class in every version of msgspec.
-    kept = {name: getattr(original, name) for name in _annotations(cls)}
+    kept = {name: getattr(defaults, name) for name in _annotations(cls)}
     try:
-        return cls(**{**kept, **changes})
+        return cast("S", cls(**{**kept, **changes}))
     except (ConfigurationError, ValueError) as error:
         raise ConfigError(f"{error} Check {'; '.join(places)}.") from None

@@ -52,8 +52,8 @@ class MemberCommand(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.MissingParameter as error:
-            error.message = "Give it on the command line, in the environment, or in the file that --config names."
-            raise
+            advice = "Give it on the command line, in the environment, or in the file that --config names."
+            raise click.MissingParameter(advice, ctx, error.param) from None
         except click.BadParameter as error:
             if error.param is None or _is_typed(ctx, error.param):
                 raise
@@ -62,7 +62,7 @@ class MemberCommand(click.Command):
 
 
 def _options_of(command: click.Command) -> dict[str, click.Parameter]:
-    # An option without a variable or a value, such as --check, says what to do and not how.
+    # A flag, such as --check, says what to do this time, so it has no place in the file.
     return {
         each.name: each
         for each in command.params
@@ -87,9 +87,15 @@ def _expected(option: click.Parameter) -> str:
     if isinstance(kind, click.Path):
         return "the path of a readable file"
     if isinstance(kind, click.IntRange | click.FloatRange):
-        number = "a whole number" if isinstance(kind, click.IntRange) else "a number"
-        return f"{number} from {kind.min}" if kind.max is None else f"{number} from {kind.min} to {kind.max}"
-    return "a list of texts in quotes" if _is_list(option) else "text in quotes"
+        text = f"a number from {kind.min}"
+        if isinstance(kind, click.IntRange):
+            text = f"a whole number from {kind.min}"
+        if kind.max is not None:
+            text += f" to {kind.max}"
+        return text
+    if _is_list(option):
+        return "a list of texts in quotes"
+    return "text in quotes"
 
 
 def _is_typed(context: click.Context, option: click.Parameter) -> bool:
@@ -106,7 +112,9 @@ def _place(context: click.Context, option: click.Parameter) -> str:
         entry = current_config().entries.get((str(option.name),))
         if entry is not None:
             return entry.place
-    return option.opts[0] if isinstance(option, click.Option) else "MODULE"
+    if isinstance(option, click.Argument):
+        return "MODULE"
+    return option.opts[0]
 
 
 def place_of(name: str) -> str:
@@ -159,15 +167,18 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
     shared: dict[Key, Given] = {}
     own: dict[Key, Given] = {}
     for key, given in entries.items():
-        is_scoped = len(key) > 1 and key[0] in _COMMANDS
-        inner = key[1:] if is_scoped else key
+        table, *rest = key
+        is_scoped = bool(rest) and table in _COMMANDS
+        inner = key
+        if is_scoped:
+            inner = tuple(rest)
         if inner not in known:
             raise ConfigError(f"{given.place} {_why_unknown(inner, _known_keys(command, with_projection=True))}")
         if key == ("serve",):
             raise ConfigError(f"{given.place} must stand under [worker], or under [node] if nodes also run the steps.")
         if not is_scoped:
             shared[key] = given
-        elif key[0] == command.name:
+        elif table == command.name:
             if len(inner) == 1 and inner[0] not in _options_of(command):
                 raise ConfigError(
                     f"{given.place} is no option of `actorkit {command.name}`. Move it out of that table."

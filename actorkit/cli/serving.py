@@ -114,7 +114,9 @@ def password_options(database: Database, of: str) -> Callable[[F], F]:
 
 def _pop_given(options: dict[str, Any], name: str) -> Given | None:
     value = options.pop(name)
-    return Given(value, place_of(name)) if value else None
+    if not value:
+        return None
+    return Given(value, place_of(name))
 
 
 def pop_password(options: dict[str, Any], database: Database, url: str | None) -> PasswordSource | None:
@@ -133,7 +135,11 @@ def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:
     config = current_config()
     checked_settings(config)
     arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
-    for name in ("listen", "advertise", "operations"):
+    addresses = ["listen", "operations"]
+    # Nobody dials a lone node, so one whose variable or option is invalid has always started.
+    if ("advertise",) in config.entries:
+        addresses.append("advertise")
+    for name in addresses:
         if arguments[name]:
             with blaming(name):
                 host_and_port(arguments[name])

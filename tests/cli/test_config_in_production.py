@@ -1,5 +1,6 @@
 """A node and the operator's commands run from one file, as real processes."""
 
+import shutil
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -123,3 +124,39 @@ def test_nodes_and_commands_follow_a_rotating_password(project, monkeypatch):
         assert node.returncode == 0
         assert "secret" not in output
         assert not any(b"second secret" in file.read_bytes() for file in (project / "backup").glob("*.json"))
+
+
+JOBS = """
+from actorkit import step
+
+@step(on="cpu")
+def double(number: int) -> int:
+    return 2 * number
+"""
+WITH_TLS = """
+journal = "sqlite:///shop.db"
+modules = ["shop.domain", "shop.jobs"]
+tls_certificate = "node.pem"
+tls_key = "node.key"
+tls_authority = "node.pem"
+[node]
+shards = 4
+[worker]
+serve = ["cpu=1"]
+"""
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not on the PATH")
+def test_a_worker_and_an_operators_command_reach_a_node_with_the_tls_of_the_file(project):
+    certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout node.key -out node.pem"
+    names = ["-subj", "/CN=node", "-addext", "subjectAltName=IP:127.0.0.1"]
+    subprocess.run([*certificate.split(), *names], cwd=project, check=True, capture_output=True)
+    (project / "shop" / "jobs.py").write_text(JOBS)
+    (project / "actorkit.toml").write_text(WITH_TLS)
+    config = ("--config", "actorkit.toml")
+    with started([*ACTORKIT, "node", *config], project) as node:
+        assert " runs " in node.stdout.readline(), node.stderr.read()
+        with started([*ACTORKIT, "worker", *config], project) as worker:
+            assert worker.stdout.readline().endswith(" serves cpu=1\n"), worker.stderr.read()
+            paused = finished([*ACTORKIT, "runs", *config, "--workflow", "checkout", "pause"], project)
+            assert paused.stdout == "workflow checkout paused\n", paused.stderr
