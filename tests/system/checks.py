@@ -539,6 +539,8 @@ async def trace_shows_a_deposit_or_says_why_not(model: Model, real: Deployment) 
         _, event = deposits[model.requests % len(deposits)]
         run, accepted = event.through_run, [f"note='{event.note}'"]
         accepted += ["archiv"] * model.journal.has_archive + ["retention"] * (run is not None and run.is_removed)
+        if event.through_card:
+            accepted.append("retention")
         ids = [event.request]
         if run is not None and not run.is_removed:
             ids.append(run.name)

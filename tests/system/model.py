@@ -47,6 +47,8 @@ class Event:
     request: str = ""
     """The request whose trace must show the event."""
     through_run: Run | None = None
+    through_card: bool = False
+    """True if a card has sent it. The request is found through that state, which retention removes."""
     may_be_archived: bool = False
     sent_at: tuple[str, int] | None = None
     """The shopper and the version of the withdrawal whose message caused this deposit."""
@@ -358,7 +360,8 @@ class Model:
 
     def redeem(self, card: str, shopper: str) -> None:
         self.journal.cards_changed_h[card] = self.now_h
-        self.deposit(shopper, self.journal.cards.pop(card), self.request)
+        cents = self.journal.cards.pop(card)
+        self._emit(shopper, "Deposited", cents=cents, note=self.request, request=self.request, through_card=True)
 
     def address(self, subject: str) -> str | None:
         """What a sealed address opens to."""

@@ -121,7 +121,8 @@ async def _latest_state(
     page: Page, entity_type: EntityType | None, asked: int, newest: int, promised: list[Recorded], pending: list[Any]
 ) -> web.Response:
     """The page of a ``StateActor``. A link to an earlier version, as in a trace, shows the latest state and says so."""
-    store, pid = page.source.store, page.name()
+    store = page.source.store
+    pid = page.name()
     name = str(pid)
     records = await store.read_stream(name, after=max(newest - 1, 0), limit=1)
     timeline = Timeline(await timeline_events(records, entity_type))
