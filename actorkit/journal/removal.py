@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from itertools import starmap
+from operator import attrgetter
 from typing import Final, Protocol, cast
 
 from actorkit.journal.parts import Removals, parts_of
@@ -93,13 +95,13 @@ async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorde
 
 def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
     """Return the gaps that would be left if these records were removed. The records must belong to one shard."""
-    gaps: list[Gap] = []
-    for record in sorted(records, key=lambda each: each.position):
-        if gaps and (gaps[-1].last, gaps[-1].epoch) == (record.position - 1, record.epoch):
-            gaps[-1] = gaps[-1]._replace(last=record.position)
+    gaps: list[list[int]] = []
+    for record in sorted(records, key=attrgetter("position")):
+        if gaps and gaps[-1][2] == record.position - 1 and gaps[-1][3] == record.epoch:
+            gaps[-1][2] = record.position
         else:
-            gaps.append(Gap(record.shard, record.position, record.position, record.epoch))
-    return tuple(gaps)
+            gaps.append([record.shard, record.position, record.position, record.epoch])
+    return tuple(starmap(Gap, gaps))
 
 
 class Gaps:

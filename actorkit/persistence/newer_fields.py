@@ -22,6 +22,8 @@ _join: Final = msgspec.msgpack.Encoder().encode
 class NewerFields(msgspec.Struct, frozen=True):
     """The top-level fields of a stored state that this release would not write back whole."""
 
+    version: int
+    """The schema version that the fields belong to. New records must have it too."""
     stored: dict[str, bytes]
     """The stored value of each such field."""
     understood: dict[str, bytes]
@@ -41,12 +43,12 @@ class NewerFields(msgspec.Struct, frozen=True):
         return _join(fields)
 
 
-def find_newer_fields(stored: bytes, rewritten: bytes, declared: frozenset[str]) -> NewerFields | None:
+def find_newer_fields(version: int, stored: bytes, rewritten: bytes, declared: frozenset[str]) -> NewerFields | None:
     """Compare a stored state with what this release would write for it. ``declared`` has the class's stored names."""
     if stored == rewritten:
         return None
     ours = _split(rewritten)
-    newer = NewerFields({}, {})
+    newer = NewerFields(version, {}, {})
     for name, raw in _split(stored).items():
         if name not in ours:
             # A declared field is missing if the class omits defaults.

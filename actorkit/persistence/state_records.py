@@ -147,10 +147,12 @@ class StateType(EntityType):
                 f"A value in {self.state.__qualname__} does not match its declared type: {error}"
             ) from error
         version = self.record.event_version
-        if self.record.event_downcaster is not None:
+        newer: NewerFields | None = entity.newer_fields
+        # If a later release has stored the current version already, downcasting would only lose its fields.
+        if self.record.event_downcaster is not None and (newer is None or newer.version != version):
             version, payload = self._lowered(entity.state, payload)
-        if entity.newer_fields is not None:
-            payload = entity.newer_fields.added_to(payload, self.state.__qualname__)
+        if newer is not None:
+            payload = newer.added_to(payload, self.state.__qualname__)
         decision.count(len(payload))
         deletes = bool(events) and DELETED in events
         events.append(NewEvent(STATE_RECORD, version, payload))
@@ -231,19 +233,18 @@ class StateType(EntityType):
         """Return what the stored record of ``state`` holds beyond this release's class, if anything."""
         if record.type != STATE_RECORD:
             return None
-        version = self.record.event_version
         rewritten = self.state_encoding.encode(state)
-        declared = self._stored_names
-        if self.record.event_downcaster is not None:
-            try:
-                version, rewritten = self._lowered(state, rewritten)
-            except DeclarationError:
-                # A release without the downcaster has written this state.
+        if record.version != self.record.event_version:
+            downcaster = self.record.event_downcaster
+            if downcaster is None or downcaster[0] != record.version:
+                # The upcasters have decided which fields remain.
                 return None
-        if record.version != version:
-            # The upcasters have decided which fields remain.
-            return None
-        return find_newer_fields(bytes(record.payload), rewritten, declared)
+            try:
+                _, rewritten = self._lowered(state, rewritten)
+            except DeclarationError:
+                # A command that stores this state reports the error.
+                return None
+        return find_newer_fields(record.version, bytes(record.payload), rewritten, self._stored_names)
 
 
 def _without_defaults(state: Any) -> Any:

@@ -171,7 +171,9 @@ class StateSweeper(Sweeper):
                 await self._erase_deleted(records, removal)
             return removal
 
-        for streams in self._batches(listed):
+        # The entities of one shard go into one transaction, where their gaps join.
+        by_shard = sorted(listed, key=lambda stream: self._region.shard_of(stream).number)
+        for streams in self._batches(by_shard):
             while streams:
                 streams = await self._remove_once(streams, partial(plan, len(streams)))
 

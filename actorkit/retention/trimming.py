@@ -123,7 +123,11 @@ class Trimmer:
 
         The work is done when the returned ``Removal`` has ``completes`` set. Return ``None`` if all are still needed.
         """
-        replaced = [record for record, following in pairwise(records) if following.time_us <= until_us]
+        replaced: list[Recorded] = []
+        for record, following in pairwise(records):
+            if following.time_us > until_us or following.type not in STREAM_START_NAMES:
+                break
+            replaced.append(record)
         cut = await self._count_needless(list(takewhile(self._is_past_resending, replaced)))
         kept = records[cut]
         if cut:

@@ -330,6 +330,32 @@ async def test_a_message_has_the_value_from_when_it_was_sent(actor_system):
     assert await until(system.get(Sender, "b").taken) == [1]
 
 
+@pytest.mark.thorough
+async def test_a_pydantic_model_in_the_state_is_changed_in_place(actor_system):
+    import pydantic
+
+    class Address(pydantic.BaseModel):
+        city: str = ""
+        lines: list[str] = []
+
+    class Home(State):
+        address: Address = field(default_factory=Address)
+
+    class Resident(StateActor[Home], name="state.resident"):
+        @command
+        def move(self, line: str, city: Any) -> tuple[int, Address]:
+            self.state.address.city = city
+            self.state.address.lines = [line]
+            return self.version, self.state.address
+
+    resident = (await actor_system(Resident)).get(Resident, "a")
+    await resident.move("1 High Street", "Leeds")
+    with pytest.raises(HandlerFailed, match="city"):
+        await resident.move("2 High Street", 5)
+    for _ in range(2):
+        assert await resident.move("1 High Street", "Leeds") == (1, Address(city="Leeds", lines=["1 High Street"]))
+
+
 async def test_a_reply_that_cannot_be_sent_undoes_the_change(actor_system):
     shelf = (await actor_system(Shelf)).get(Shelf, "a")
     with pytest.raises(HandlerFailed, match="reply"):

@@ -75,6 +75,7 @@ RELEASES = {
     "no_upcaster": {"fields": NAMES, "version": 2},
     "downcasting": {"fields": NAMES, "version": 2, "rest": UPCASTER + DOWNCASTER},
     "second": {"fields": NAMES, "version": 2, "rest": UPCASTER},
+    "second_added": {"fields": f"{NAMES}\n    mail: str = added(default='')", "version": 2, "rest": UPCASTER},
     "other_upcaster": {"fields": NAMES, "version": 2, "rest": UPCASTER.replace("split()", "upper().split()")},
 }
 
@@ -201,6 +202,17 @@ async def test_a_new_version_is_rolled_out_in_two_releases(simulated_cluster, re
     with pytest.raises(RecoveryFailed, match="newer program"):
         await site.run("state.visits += 1")
     await site.deploy("second")
+
+
+async def test_a_downcasting_release_keeps_the_field_of_a_later_one(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy("downcasting")
+    await site.deploy("second_added")
+    await site.run("state.mail = 'ann@example.org'")
+    await site.deploy("downcasting")
+    await site.run("state.visits += 1")
+    await site.deploy("second_added")
+    assert await site.read("state.visits, state.mail") == "(1, 'ann@example.org')"
 
 
 def test_a_changed_upcaster_changes_the_view(releases):

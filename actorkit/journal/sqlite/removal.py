@@ -40,6 +40,7 @@ _READ_OUTCOMES: Final = f"""
     ORDER BY row LIMIT ?4"""  # noqa: S608 - our own constants
 """A stream's rows are inserted in the order of their positions. The index has them by ``row``, so nothing is sorted."""
 
+_NEAR_POSITIONS: Final = 10_000
 _NEXT_GAP: Final = "SELECT first, last, epoch FROM gap WHERE last >= ? ORDER BY last LIMIT 1"
 
 
@@ -87,7 +88,20 @@ def store_stream_starts(db: sqlite3.Connection, appends: Sequence[Append]) -> No
 
 def _remove_all(db: sqlite3.Connection, removals: Sequence[Removal]) -> list[bool]:
     """Carry out ``Removals.remove_records`` inside the writer's transaction."""
-    results = [_remove(db, removal) for removal in removals]
+    results: list[bool] = []
+    gaps: list[Gap] = []
+    streams: set[str] = set()
+    for removal in removals:
+        if removal.stream in streams:
+            # This removal is checked against the gaps of the stream's earlier one.
+            _remove_positions(db, gaps)
+            gaps = []
+        streams.add(removal.stream)
+        is_valid = _remove(db, removal)
+        results.append(is_valid)
+        if is_valid:
+            gaps += removal.gaps
+    _remove_positions(db, gaps)
     for shard in sorted({each.shard for each, done in zip(removals, results, strict=True) if done and each.whole}):
         db.execute("UPDATE shard SET head = head + 1 WHERE shard = ?", (shard,))
         head, epoch = db.execute("SELECT head, epoch FROM shard WHERE shard = ?", (shard,)).fetchone()
@@ -95,7 +109,22 @@ def _remove_all(db: sqlite3.Connection, removals: Sequence[Removal]) -> list[boo
     return results
 
 
+def _remove_positions(db: sqlite3.Connection, gaps: Sequence[Gap]) -> None:
+    """Replace records by gaps. The records of busy streams alternate, so many small gaps join to a few long ones."""
+    joined: list[list[int]] = []
+    for shard, first, last, epoch in sorted(gaps):
+        if joined and joined[-1][2] == first - 1 and (joined[-1][0], joined[-1][3]) == (shard, epoch):
+            joined[-1][2] = last
+        else:
+            joined.append([shard, first, last, epoch])
+    for gap in starmap(Gap, joined):
+        start = gap.shard << POSITION_BITS
+        db.execute("DELETE FROM record WHERE log BETWEEN ? AND ?", (start + gap.first, start + gap.last))
+        _add_gap(db, gap)
+
+
 def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
+    """Check a removal, and carry it out apart from its gaps. Return False if it is outdated."""
     stream, start = removal.stream, removal.shard << POSITION_BITS
     found = db.execute(
         "SELECT id FROM stream, shard WHERE name = ? AND shard = ? AND epoch = ?",
@@ -103,7 +132,7 @@ def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
     ).fetchone()
     ranges = [(start + gap.first, start + gap.last) for gap in removal.gaps]
     origin = start + removal.origin_position
-    if found is None or any(_overlaps_gap(db, first, last) for first, last in [(origin, origin), *ranges]):
+    if found is None or _any_overlaps_gap(db, [(origin, origin), *ranges]):
         return False
     if removal.whole:
         most = sum(last - first + 1 for first, last in ranges)
@@ -111,9 +140,6 @@ def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
         if not all(any(first <= log <= last for first, last in ranges) for (log,) in left):
             return False
         db.execute("DELETE FROM stream WHERE id = ?", found)
-    db.executemany("DELETE FROM record WHERE log BETWEEN ? AND ?", ranges)
-    for gap in removal.gaps:
-        _add_gap(db, gap)
     db.execute("DELETE FROM snapshot WHERE stream = ? AND sequence <= ?", (stream, removal.until))
     db.execute("DELETE FROM origin WHERE stream = ? AND sequence <= ?", (stream, removal.until))
     if removal.completes:
@@ -123,9 +149,26 @@ def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
     return True
 
 
-def _overlaps_gap(db: sqlite3.Connection, first: int, last: int) -> bool:
-    following = db.execute(_NEXT_GAP, (first,)).fetchone()
-    return (following is not None and following[0] <= last) or overlaps_page(db, first, last)
+def _any_overlaps_gap(db: sqlite3.Connection, ranges: list[tuple[int, int]]) -> bool:
+    """Return whether one of these ranges overlaps a gap. One look clears many neighbouring ranges."""
+    ranges = sorted(ranges)
+    index = 0
+    while index < len(ranges):
+        first, last = ranges[index]
+        following = db.execute(_NEXT_GAP, (first,)).fetchone()
+        if following is not None and following[0] <= last:
+            return True
+        end = index + 1
+        while end < len(ranges) and (following is None or ranges[end][1] < following[0]):
+            end += 1
+        clear = ranges[index:end]
+        # A look at the pages between distant ranges could read many of them.
+        is_near = len(clear) > 1 and clear[-1][1] - first < _NEAR_POSITIONS
+        may_be_packed = not is_near or overlaps_page(db, first, max(last for _, last in clear))
+        if may_be_packed and any(overlaps_page(db, *each) for each in clear):
+            return True
+        index = end
+    return False
 
 
 def _add_gap(db: sqlite3.Connection, gap: Gap) -> None:
