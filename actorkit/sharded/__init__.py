@@ -15,6 +15,4 @@ An instance lives on the owner of its id's shard. Its calls travel like those of
 - ``settings``: ``ShardedSettings``.
 """
 
-from actorkit.sharded.actor import ShardedActor
-
-__all__ = ["ShardedActor"]
+from actorkit.sharded.actor import ShardedActor as ShardedActor

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import Handler
@@ -37,7 +37,7 @@ class ShardedType:
         for method in dir(cls):
             member = getattr(cls, method, None)
             if isinstance(member, HandlerDeclaration):
-                self._add(method, member, namespace)
+                self._add(method, cast("HandlerDeclaration[Any, ..., Any]", member), namespace)
             elif isinstance(member, Published):
                 raise DeclarationError(
                     f"{cls.__qualname__}.{method} is @published, but a ShardedActor stores nothing that a view could "

@@ -25,12 +25,12 @@ def sharded_types(listed: Iterable[type[Any]], entity_names: Container[str]) -> 
     return chosen + [alike[0] for alike in by_name.values() if len(alike) == 1]
 
 
-def _declared(cls: type[Any]) -> list[ShardedType]:
+def _declared(cls: type[ShardedActor]) -> list[ShardedType]:
     found: list[ShardedType] = []
     for subclass in program.entity_classes(cls):
         # A class whose declaration has failed lives on until it is collected, with the type of its base.
-        declared = vars(subclass).get("__sharded_type__")
-        if declared is not None:
+        declared = sharded_type_of(subclass)
+        if declared is not None and declared.cls is subclass:
             found.append(declared)
         found += _declared(subclass)
     # A class with several bases is found below each of them.

@@ -35,4 +35,4 @@ class ShardedSettings(msgspec.Struct, frozen=True, kw_only=True):
         for name in self.__struct_fields__:
             value = getattr(self, name)
             if not isinstance(value, int | float) or not value > 0:
-                raise ConfigurationError(f"ShardedSettings.{name} is {value!r}. Give a positive number.")
+                raise ConfigurationError(f"The setting {name} of ShardedSettings is {value!r}. Give a positive number.")

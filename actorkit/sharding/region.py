@@ -648,11 +648,8 @@ class Region:
         """Return a handler of an entity or a sharded actor by its stored name. Raises ``ConfigurationError``."""
         if not name:
             return DELIVERY
-        if (
-            entity_type not in self._types
-            and self.actors.has_type(entity_type)
-            and not self.is_entity_type(entity_type)
-        ):
+        may_be_actor = entity_type not in self._types and self.actors.has_type(entity_type)
+        if may_be_actor and not self.is_entity_type(entity_type):
             return self.actors.handler(entity_type, name)
         handlers = (self._types.get(entity_type) or self.known(entity_type)).by_stored_name
         if name not in handlers:
