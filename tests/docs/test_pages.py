@@ -48,3 +48,38 @@ def test_the_first_pages_can_be_followed_in_one_directory():
     texts = [(PROJECT / "README.md").read_text(), *map(text_of, path)]
     files = [name for text in texts for name in set(re.findall(r"(?:sqlite:///|\n# )(\w+\.(?:db|py))", text))]
     assert sorted(files) == sorted(set(files))
+
+
+GUIDES = [page for page in PAGES if page.startswith("how-to/") and page != "how-to/index.md"]
+
+
+def flaws_of(guide):
+    """How a guide's text departs from the form that CONTRIBUTING.md describes."""
+    prose = re.sub(r"^```.*?^```$", "", guide, flags=re.MULTILINE | re.DOTALL)
+    caveats = "".join(re.findall(r"^## Caveats\n(.*?)(?=^## |\Z)", prose, re.MULTILINE | re.DOTALL))
+    last_paragraph = prose.rstrip().rpartition("\n\n")[2]
+    flaws = []
+    if len(re.findall(r"^ *(?:[-*]|\d+\.) ", caveats, re.MULTILINE)) > 5:
+        flaws.append("more than five caveats")
+    if "](../reference/" not in last_paragraph:
+        flaws.append("no link to the reference at its end")
+    return flaws
+
+
+def test_every_guide_has_at_most_five_caveats_and_ends_with_a_link_to_the_reference():
+    assert GUIDES
+    assert [(guide, flaw) for guide in GUIDES for flaw in flaws_of(text_of(guide))] == []
+
+
+def test_a_guide_in_another_form_fails():
+    five_caveats = "# A task\n\n- A step.\n\n## Caveats\n\n" + "- A caveat.\n" * 5
+    link = "\nSee [the reference](../reference/errors.md).\n"
+    assert flaws_of(five_caveats + link) == []
+    assert flaws_of(five_caveats + "- Another.\n" + link) == ["more than five caveats"]
+    assert flaws_of(five_caveats + link + "\nMore text.\n") == ["no link to the reference at its end"]
+
+
+@pytest.mark.parametrize("folder", ["tutorials", "how-to", "explanation"])
+def test_every_page_is_on_the_index_of_its_folder(folder):
+    listed = set(re.findall(r"\]\(([\w.-]+\.md)\)", text_of(f"{folder}/index.md")))
+    assert listed == {page.name for page in (DOCS / folder).glob("*.md")} - {"index.md"}
