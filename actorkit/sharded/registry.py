@@ -13,7 +13,7 @@ from actorkit.sharded.actor import ShardedActor
 from actorkit.sharded.declaration import ShardedType, sharded_type_of
 
 
-def sharded_types(listed: Iterable[type[Any]], entity_names: Container[str]) -> list[ShardedType]:
+def sharded_types(listed: Iterable[type[Any]], entity_names: Container[str] = ()) -> list[ShardedType]:
     """Return the program's sharded types. One that shares its name counts only if it is in ``listed``."""
     by_name: dict[str, list[ShardedType]] = {}
     for declared in _declared(ShardedActor):

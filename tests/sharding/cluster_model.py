@@ -99,6 +99,7 @@ class Item:
     """A call at its entity, from here (``peer`` is empty) or from another node."""
 
     __slots__ = ("attempt", "call", "deadline_s", "has_ended", "is_true", "number", "order", "peer")
+    handler = Call.handler
 
     def __init__(self, call: Call, attempt: int, peer: str, number: int, deadline_s: float, order: int) -> None:
         self.call = call
