@@ -37,6 +37,7 @@ from actorkit.cli.serving import (
 from actorkit.cli.user_code import import_modules, module_name, named
 from actorkit.process import run
 from actorkit.remoting.security import host_and_port
+from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
 from actorkit.workflow.storage.entity import RunEntity
@@ -191,13 +192,14 @@ def _tasks(options: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _entity_types(modules: tuple[str, ...]) -> list[str]:
-    """The names of the imported entity types and workflows. A node that cannot run them must not take shards."""
+    """The names of the imported actors and workflows. A node that cannot run them must not take shards."""
     types = {
         name: each
         for name, each in declared_types(()).items()
         if not name.startswith("actorkit.") and (each is None or each.cls is not RunEntity)
     }
-    if not types and not JOB_TYPES:
+    sharded = [each.name for each in sharded_types((), types)]
+    if not types and not JOB_TYPES and not sharded:
         raise click.ClickException(
             f"No step, entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "
             "importing a package does not import the modules in it."
@@ -207,7 +209,7 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
             f"Several entity classes or workflows have the name {', '.join(ambiguous)}. Give each its own name=, and "
             "import each file under one module name only."
         )
-    return sorted(types or JOB_TYPES)
+    return sorted([*(types or JOB_TYPES), *sharded])
 
 
 async def _serve(

@@ -190,7 +190,10 @@ def _exports(module: ModuleType) -> Iterator[tuple[str, list[Definition]]]:
 
 def _returned_classes(exported: set[ast.stmt]) -> dict[str, list[Definition]]:
     """Return the classes without an entry that the members of the top-level classes return."""
-    classes = {"Method": find("actorkit.persistence.commands", "Method")}
+    classes = {
+        "Method": find("actorkit.persistence.commands", "Method"),
+        "StopReason": find("actorkit.sharded.activation", "StopReason"),
+    }
     owners = (found[0] for _, found in _exports(actorkit) if found and isinstance(found[0].node, ast.ClassDef))
     members = (each for cls in owners for each in definitions(cls.module, cls.node.body).items())
     for member in (each for name, found in members if not name.startswith("_") for each in found):

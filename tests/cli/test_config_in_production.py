@@ -127,11 +127,20 @@ def test_nodes_and_commands_follow_a_rotating_password(project, monkeypatch):
 
 
 JOBS = """
-from actorkit import step
+import asyncio, pathlib
+from actorkit import Run, Workers, step, workflow
 
-@step(on="cpu")
+@step(on=Workers("cpu"))
 def double(number: int) -> int:
     return 2 * number
+
+@workflow
+async def doubling(run: Run) -> int:
+    return await double(21)
+
+async def begin(system, fence):
+    pathlib.Path(f"got-{await system.get(doubling, 'd')()}").touch()
+    await asyncio.Event().wait()
 """
 WITH_TLS = """
 journal = "sqlite:///shop.db"
@@ -140,6 +149,7 @@ tls_certificate = "node.pem"
 tls_key = "node.key"
 tls_authority = "node.pem"
 [node]
+task = "shop.jobs:begin"
 shards = 4
 [worker]
 serve = ["cpu=1"]
@@ -158,5 +168,6 @@ def test_a_worker_and_an_operators_command_reach_a_node_with_the_tls_of_the_file
         assert " runs " in node.stdout.readline(), node.stderr.read()
         with started([*ACTORKIT, "worker", *config], project) as worker:
             assert worker.stdout.readline().endswith(" serves cpu=1\n"), worker.stderr.read()
-            paused = finished([*ACTORKIT, "runs", *config, "--workflow", "checkout", "pause"], project)
-            assert paused.stdout == "workflow checkout paused\n", paused.stderr
+            block_until((project / "got-42").exists, within_s=120)
+            paused = finished([*ACTORKIT, "runs", *config, "pause", "--whole-workflow", "doubling"], project)
+            assert paused.stdout == "workflow doubling paused\n", paused.stderr

@@ -109,6 +109,13 @@ def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arguments
     assert expected in line
 
 
+@pytest.mark.slow
+def test_a_module_with_only_a_sharded_actor_is_a_program(tmp_path: Path) -> None:
+    (tmp_path / "rooms.py").write_text("from actorkit import ShardedActor\nclass Room(ShardedActor, name='room'): ...")
+    with started([*ACTORKIT, "node", "rooms", "--name", "n1", *JOURNAL], tmp_path) as node:
+        assert node.stdout.readline() == "n1 runs room\n", node.stderr.read()
+
+
 SIGNALLED_DURING_IMPORTS = """
 import os, sys, _actorkit_main
 
