@@ -55,7 +55,7 @@ class Release:
         self.__program__ = SeparateProgram([*folders, *sys.path])
         with self.__program__.resumed():
             self._modules = [self._import(name, folders) for name in modules]
-            sharded = [each.cls for each in sharded_types(()) if not is_from_library(each.cls)]
+            sharded = [each.cls for each in sharded_types((), ()) if not is_from_library(each.cls)]
             self.__entities__ = tuple(dict.fromkeys([*_entities_below(PersistentActor), *sharded]))
 
     def __getattr__(self, name: str) -> Any:
