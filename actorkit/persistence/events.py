@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast, dataclass_transform, overload
+from typing import Any, ClassVar, Final, Protocol, TypeVar, cast, dataclass_transform, overload
 
 import msgspec
 from msgspec import NODEFAULT
@@ -34,9 +34,6 @@ from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
-
-if TYPE_CHECKING:
-    from actorkit.persistence.state_actor import StateActor
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
@@ -125,6 +122,12 @@ class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
     """The older version in which ``@downcasts`` stores new events, and the downcaster; ``None`` without one."""
 
 
+class _Actor(Protocol):
+    """A ``StateActor``, whose module imports this one."""
+
+    __emptied__: bytes
+
+
 def _versioned(cls: type[Any]) -> tuple[type[Event], str]:
     """Return the event class that holds the versions of an event or of a ``StateActor``, and its name for errors."""
     if isinstance(cls, type) and issubclass(cls, Event):
@@ -135,7 +138,7 @@ def _versioned(cls: type[Any]) -> tuple[type[Event], str]:
     return record, f"The state of {cls.__qualname__}"
 
 
-def upcasts(event: type[Event] | type[StateActor[Any]], *, version: int) -> Callable[[U], U]:
+def upcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
     """Declare a function that converts stored events of one schema version to the next.
 
     The function takes and returns the event's fields as a dict of plain MessagePack values. It runs on every replay, so
@@ -168,7 +171,7 @@ def upcasts(event: type[Event] | type[StateActor[Any]], *, version: int) -> Call
     return register
 
 
-def downcasts(event: type[Event] | type[StateActor[Any]], *, version: int) -> Callable[[U], U]:
+def downcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
     """Declare a function that stores new events in an older schema version, for a rolling upgrade.
 
     Nodes that know only the older version can then still read them. Roll out a new version in two releases. The first

@@ -156,6 +156,7 @@ def handlers_of(
     """The marked methods of a class by event: plain ones, or such that wait, and may get a connection at the end."""
     found: dict[type[Event], EventHandler] = {}
     member: Any
+    event: Any
     for name, member in inspect.getmembers(cls, callable):
         for event in getattr(member, "on_events", ()):
             if event in found:
@@ -163,7 +164,7 @@ def handlers_of(
                     f"{cls.__qualname__} has two methods for {event.__qualname__}, one of which is {name}. Keep one."
                 )
             children: Children = member.on_children
-            if issubclass(event, State) and not follows_states:
+            if State in event.__mro__ and not follows_states:
                 raise DeclarationError(
                     f"{cls.__qualname__}.{name} is marked for the state {event.__qualname__}, but only a Table can "
                     "follow a StateActor, because it may skip states. Use a Table, or send a message from the command."

@@ -85,7 +85,8 @@ class Projections:
             self._journal = cast("Store", events)
             self._store = self._journal
         else:
-            node = cast("ProjectionHost", events)
+            host: Any = events
+            node = cast("ProjectionHost", host)
             self._journal = node.store
         outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.

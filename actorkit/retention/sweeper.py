@@ -87,7 +87,10 @@ class Sweeper(ABC):
             await self._pause()
 
     async def _pause(self) -> None:
-        await asyncio.sleep(self._first_s if self.has_failed else self._interval_s)
+        if self.has_failed:
+            await asyncio.sleep(self._first_s)
+        else:
+            await asyncio.sleep(self._interval_s)
 
     async def sweep(self) -> None:
         async with self._lock:
