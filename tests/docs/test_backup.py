@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 def test_a_restore_goes_back_to_the_backup(tmp_path):
     save_files("quickstart.md", tmp_path)
     lines = "".join(blocks("how-to/back-up.md", "sh")).replace("shop.db", "pools.db").splitlines()
-    backup, verify, restore = [line for line in lines if line.startswith("actorkit") and "sqlite:" in line]
+    _init, backup, verify, restore = [line for line in lines if line.startswith("actorkit") and "sqlite:" in line]
     assert shell("python main.py", tmp_path) == "free: 6\n"
     shell("\n".join([backup, verify, "python main.py", restore]), tmp_path)
     assert shell("python main.py", tmp_path) == "free: 2\n"
