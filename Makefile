@@ -142,7 +142,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 
 COMPILED_TESTS ?= --marked=compiled $(WITH_REPEATS)
 test-compiled: $(COMPILED)/.ready
-	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
+	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml requirements.lock $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
 		-m 'not long and (not slow or even_if_slow)' \
 		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
