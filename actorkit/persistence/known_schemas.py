@@ -98,8 +98,8 @@ class KnownSchemas:
     def __init__(self, stored: Iterable[EventForm] = (), release: int = 0) -> None:
         self.unstored: dict[str, dict[str, EventForm]] = {}
         """The program's schemas that the journal does not have yet, by entity type and event name; usually none."""
-        self.downcast: dict[tuple[str, str], list[str]] = {}
-        """The schemas that downcast events are checked against, by entity type and event name.
+        self.downcast: dict[tuple[str, str, int], list[str]] = {}
+        """The schemas that downcast events are checked against, by entity type, event name and version.
 
         A downcaster writes an event in an older version. These are the stored schemas of that version.
         """
@@ -121,7 +121,7 @@ class KnownSchemas:
             if event.event_downcaster is not None:
                 unstored.pop(name, None)
                 written = name, event.event_downcaster[0]
-                self.downcast[entity_type.name, name] = [schema.form for schema in stored if schema[1:3] == written]
+                self.downcast[entity_type.name, *written] = [schema.form for schema in stored if schema[1:3] == written]
         if unstored:
             self.unstored[entity_type.name] = dict(
                 sorted(unstored.items(), key=lambda each: each[1].version != _METHOD_VERSION)
@@ -146,7 +146,7 @@ class KnownSchemas:
         Raises ``DeclarationError`` if a field is missing and an older release would silently use its default.
         """
         for event in events:
-            for schema in self.downcast.get((entity_type, event.type), ()):
+            for schema in self.downcast.get((entity_type, event.type, event.version), ()):
                 fields = ", ".join(map(repr, defaulted_fields(schema, event.payload)))
                 if fields:
                     raise DeclarationError(
