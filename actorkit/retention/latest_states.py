@@ -51,6 +51,9 @@ class StateSweeper(Sweeper):
         self._prefix = f"{self.type}/"
         self._listed = _BEGINNING
         """The last start that a sweep has handled. Earlier ones that are still pending wait for their keys."""
+        self._expired = _BEGINNING
+        """The same among the starts beyond the key window. Earlier ones wait for a run, and are listed only seldom."""
+        self._relist_s = 0.0
         self._shards: set[int] = set()
         self._largest_bytes = STATE_MAX_BYTES
         """The size of the largest record that was read lately. It limits how many are read at once."""
@@ -74,14 +77,16 @@ class StateSweeper(Sweeper):
         if append.stream.startswith(self._prefix):
             self._has_news.set()
 
+    def _idle_s(self) -> float:
+        return min(max(self._services.settings.keys_window_s / 10, _INTERVAL_S), _IDLE_INTERVAL_MAX_S)
+
     async def _pause(self) -> None:
         await asyncio.sleep(_INTERVAL_S)
         loop = self._services.loop
         if not self._has_news.is_set() and not self.has_failed and loop.time() > self._busy_until_s:
             # Only keys can expire now.
-            idle_s = min(max(self._services.settings.keys_window_s / 10, _INTERVAL_S), _IDLE_INTERVAL_MAX_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(idle_s):
+                async with asyncio.timeout(self._idle_s()):
                     await self._has_news.wait()
         if self._has_news.is_set():
             self._has_news.clear()
@@ -124,13 +129,16 @@ class StateSweeper(Sweeper):
         shards = {shard.number for shard in self._region.served_shards if shard.direct}
         if not shards <= self._shards or until_us < self._listed.time_us:
             self._listed = _BEGINNING
+            self._expired = _BEGINNING
         self._shards = shards
+        if self._services.loop.time() >= self._relist_s:
+            self._relist_s = self._services.loop.time() + self._idle_s()
+            self._expired = _BEGINNING
         await self._trim_all(trimmer, dict.fromkeys(sorted(self.faulty), _ALL), until_us)
         expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
-        after = _BEGINNING
-        while expired_us > 0 and (starts := await self._starts(after, expired_us)):
+        while expired_us > 0 and (starts := await self._starts(self._expired, expired_us)):
             await self._trim_all(trimmer, _by_stream(starts), until_us)
-            after = starts[-1]
+            self._expired = starts[-1]
         while starts := await self._starts(self._listed, until_us):
             await self._trim_all(trimmer, _by_stream(starts), until_us)
             self._listed = starts[-1]

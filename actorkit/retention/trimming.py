@@ -128,7 +128,7 @@ class Trimmer:
             if following.time_us > until_us or following.type not in STREAM_START_NAMES:
                 break
             replaced.append(record)
-        cut = await self._count_needless(list(takewhile(self._is_past_resending, replaced)))
+        cut = await self._count_needless(list(takewhile(self._is_past_retries, replaced)))
         kept = records[cut]
         if cut:
             # Only the earlier records can still help with a damaged state.
@@ -136,7 +136,7 @@ class Trimmer:
         outcomes = await self._removing.read_outcomes(
             kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
         )
-        free = [each for each in outcomes if self._is_past_resending(each) and not await self._is_needed(each)]
+        free = [each for each in outcomes if self._is_past_retries(each) and not await self._is_needed(each)]
         is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1)
         completes = not is_held_up and len(free) == len(outcomes) < _RECORDS_AT_ONCE
         if not (cut or free or completes):
@@ -194,6 +194,10 @@ class Trimmer:
             return False
         run = _run_of(record)
         return not run or await self._run(run, record.time_us) is None
+
+    def _is_past_retries(self, record: Recorded) -> bool:
+        """Return False if a state has a key within the window. A user's key may look like that of a step."""
+        return (record.key is None or record.time_us < self._keys_since_us) and self._is_past_resending(record)
 
     def _is_past_resending(self, record: Recorded) -> bool:
         """Return False if a resent hop may still look for this record of a transaction, however short the window is."""

@@ -58,6 +58,20 @@ def called_stream(outcome: StepOutcome) -> str:
     return outcome.name.rpartition(".")[0] if called(outcome) else ""
 
 
+def possible_streams(outcome: StepOutcome) -> list[str]:
+    """Return the ``type/id`` that a call or a transaction may have reached.
+
+    A transaction's name does not pair its types with its ids, and may be cut. So some streams may be wrong or missing.
+    """
+    if called(outcome):
+        return [called_stream(outcome)]
+    if not is_transaction(outcome):
+        return []
+    label, _, ids = outcome.name.partition(_OF)
+    types = dict.fromkeys(each.rpartition(".")[0] for each in label.removeprefix(_TRANSACTION).split(", "))
+    return [f"{type}/{id}" for type in types if type for id in ids.removesuffix(")").split(", ")]
+
+
 def is_transaction(outcome: StepOutcome) -> bool:
     """Return True if the step is a transaction that has a command."""
     return outcome.name.startswith(_TRANSACTION) and _OF in outcome.name

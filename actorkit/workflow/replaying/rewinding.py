@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Final
 
 from actorkit.call_context import capture
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
+from actorkit.persistence.known_schemas import state_actor_names
 from actorkit.persistence.stream_starts import DELETED
 from actorkit.sharding.region import Region
-from actorkit.workflow.events import PendingSignal
+from actorkit.workflow.events import Began, PendingSignal
 from actorkit.workflow.model.answers import REQUEST
+from actorkit.workflow.model.identity import scopes_of, step_key
 from actorkit.workflow.model.outcomes import CLEANUP, StepOutcome
 from actorkit.workflow.model.state import Phase
-from actorkit.workflow.model.step_names import called, called_stream, stored_label
+from actorkit.workflow.model.step_names import called, called_stream, possible_streams, stored_label
 from actorkit.workflow.replaying.effects import OF_LIMITS, has_effect, is_command, is_sql
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.storage.calls import run_call
@@ -50,6 +53,7 @@ async def rewind(
         )
     dropped = list(filter(is_step, outcomes[keep:]))
     await _check_removals(region, dropped)
+    await _check_replaced_states(region, str(pid), reader.began, dropped)
     acted = [each.key for each in dropped if each.key in reader.compensations or _is_lasting(region, each)]
     if acted and not force:
         raise Rejected(
@@ -128,6 +132,30 @@ async def _check_removals(region: Region, dropped: list[StepOutcome]) -> None:
                     f"Rewinding would run {command.key} a second time, because {stream} was deleted and its events "
                     "are removed. Rewind to a later step, or terminate the run."
                 )
+
+
+async def _check_replaced_states(region: Region, run: str, began: Began, dropped: list[StepOutcome]) -> None:
+    """Raise ``Rejected`` if a dropped command would act again, because a ``StateActor`` has removed its record."""
+    store = region.services.store
+    commands = [each for each in dropped if not each.rejection and is_command(region, each)]
+    if not commands:
+        return
+    state_actors = set(state_actor_names(await store.read_forms()))
+    scope, _ = scopes_of(began, began.rules)
+    for command in commands:
+        streams = possible_streams(command)
+        if state_actors.isdisjoint(stream.partition("/")[0] for stream in streams):
+            continue
+        # A command has the second key if an earlier rewind has changed its arguments.
+        keys = [step_key(run, scope, command.name, command.number, inputs) for inputs in (None, command.digest)]
+        for stream, key in product(streams, keys):
+            if await store.find_key(stream, key, since_us=0) is not None:
+                break
+        else:
+            raise Rejected(
+                f"Rewinding could run {command.key} a second time, because a StateActor keeps a reply only for the key "
+                "window, and this one is not found. Rewind to a later step, or terminate the run."
+            )
 
 
 def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
