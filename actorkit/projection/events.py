@@ -268,6 +268,12 @@ class Sources:
                 )
             for each in having:
                 self.types[each.name] = each
+                if each.keeps_state and not self.follows_state:
+                    raise DeclarationError(
+                        f"{declared.__qualname__} handles Deleted of {each.cls.__qualname__}, a StateActor, and would "
+                        "miss each deletion that a new state has replaced. Use a Table with a method for the state, or "
+                        "send a message from the command."
+                    )
                 stored = event
                 if isinstance(each, StateType) and event is not Deleted:
                     stored = each.record

@@ -25,6 +25,7 @@ from actorkit.errors import JournalError
 from actorkit.journal.partitioned.groups import partial_reads, partition_count
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.records import stamp_of
+from actorkit.persistence.resent_calls import STATES_KEPT_S
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.cursors import BrokenLog, Cursor, digest_of
 from actorkit.projection.deletions import forget_deleted
@@ -47,6 +48,8 @@ _CHECK_S: Final = 1.0
 """The interval between health checks, and the wait after a database has failed."""
 _ASK_S: Final = 0.25
 """The interval at which a caller that waits for this process checks whether another one was quicker."""
+_SHORT_WAIT_S: Final = STATES_KEPT_S / 2
+"""Within this time, retention removes no state of a ``StateActor`` that was the latest when a wait began."""
 _UNATTENDED_CHECKS: Final = 60
 """The number of checks without a projector for some shards before each warning. A starting node lacks one briefly."""
 _SPLIT_CHECKS: Final = 10
@@ -350,9 +353,17 @@ class Projector:
             ) from None
 
     async def _until_caught_up(self) -> None:
-        heads, health = await heads_of(self._source.store), self.health
+        health = self.health
+        now_s = asyncio.get_running_loop().time
+        asked_s = now_s()
+        heads = await heads_of(self._source.store)
         while True:
-            is_done = covers((await self._how_far())[0], heads)
+            positions, _ = await self._how_far()
+            is_done = covers(positions, heads)
+            if is_done and self._may_have_skipped(asked_s):
+                asked_s = now_s()
+                heads = await heads_of(self._source.store)
+                is_done = covers(positions, heads)
             if is_done or self._obstacle():
                 health.doubt()
                 await health.check(reached=heads if is_done else None)
@@ -365,6 +376,10 @@ class Projector:
                     await asyncio.sleep(_CHECK_S)
             await asyncio.sleep(self._settings.poll_s)
             await self._wait_for_own_progress(heads)
+
+    def _may_have_skipped(self, asked_s: float) -> bool:
+        """True if the cursors may have passed a removed state whose successor lies beyond the heads of ``asked_s``."""
+        return self._output.sources.follows_state and asyncio.get_running_loop().time() - asked_s > _SHORT_WAIT_S
 
     def _obstacle(self) -> str:
         """Returns the reason if the projection will not advance by itself."""
@@ -401,6 +416,7 @@ class Projector:
             async with asyncio.timeout(deadline_s):
                 with partial_reads():  # Gives up on a frozen partition.
                     await until_stored(store, scope.shards_in_doubt, scope.covers, self._reading_promises)
+                    asked_s = asyncio.get_running_loop().time()
                     heads = await heads_of(store, scope.shards)
                 why = "it is behind"
                 await health.has_checked.wait()
@@ -411,6 +427,10 @@ class Projector:
                 while True:
                     await self._wait_for_own_progress(heads, min(_ASK_S, deadline_s / 2))
                     positions, waiting = await self._how_far()
+                    if covers(positions, heads) and self._may_have_skipped(asked_s):
+                        asked_s = asyncio.get_running_loop().time()
+                        with partial_reads():
+                            heads |= await heads_of(store, scope.shards)
                     why = self._why_not_reached(heads, positions, await letters.among(waiting))
                     if not why:
                         return
