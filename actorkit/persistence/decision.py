@@ -53,6 +53,7 @@ class Decider(Protocol):
     state: Any
     sequence: int
     checks: ChangeChecks | None
+    stored_at: int
     newer_fields: Any
     """For a ``StateActor``: the ``NewerFields`` of its stored state, or ``None``."""
 

@@ -95,6 +95,8 @@ class Entity:
     """The fingerprints of all the entity's idempotency keys, if its activation has read them. The key filter is larger,
     so it takes them over only when the first call needs it.
     """
+    stored_at: int = -1
+    """For a ``StateActor``: the version of its last stored state. At any other version, it has only its defaults."""
     newer_fields: Any = None
     """For a ``StateActor``: the ``NewerFields`` that each new record must keep, if there are any."""
     deduplicator: Deduplicator | None = None
@@ -609,6 +611,8 @@ class Entity:
         entity_type = self.entity_type
         if isinstance(entity_type, StateType) and recovery.record is not None:
             self.newer_fields = entity_type.newer_fields(recovery.state, recovery.record)
+            if not recovery.is_deleted:
+                self.stored_at = recovery.sequence
         if kept is not None:
             self.snapshot_at = kept.snapshot_at
             self.displaced = kept.displaced

@@ -76,7 +76,7 @@ class StateType(EntityType):
         self.codec = _StateCodec(self.record, state, self.state_encoding)
         self._stored_names = frozenset(state.__struct_encode_fields__)
         try:
-            self.state_encoding.store(state(), state.__qualname__)
+            self._defaults, _ = self.state_encoding.store(state(), state.__qualname__)
         except TypeError as error:
             raise DeclarationError(
                 f"The defaults of {state.__qualname__} cannot be stored: {error}. Correct the default or its type."
@@ -135,7 +135,9 @@ class StateType(EntityType):
                 return True
         elif data == before and (events or not (decision.sends or decision.reminders)):
             # A command that only sends stores the state too. Retention could not remove a record of another kind.
-            return False
+            is_stored = entity.stored_at == entity.sequence
+            if is_stored or self._is_default(data):
+                return False
         if len(data) > STATE_MAX_BYTES:
             raise self._too_large(len(data))
         try:
@@ -157,9 +159,15 @@ class StateType(EntityType):
         deletes = bool(events) and DELETED in events
         events.append(NewEvent(STATE_RECORD, version, payload))
         entity.sequence += 1
+        entity.stored_at = entity.sequence
         # This mark is enough for readers to expect gaps. The mark "retention" would cost each new run a read.
         decision.attach(StartsStream(entity.sequence, deletes, feature="deletion", fails_without_feature=True))
         return True
+
+    def _is_default(self, data: bytes) -> bool:
+        """Return False if a default factory such as ``uuid4`` has made a value that no activation would make again."""
+        decode = self.state_encoding.decode
+        return data == self._defaults or find_difference(decode(data), decode(self._defaults)) is None
 
     def _too_large(self, size_bytes: int) -> ValueTooLarge:
         return ValueTooLarge(

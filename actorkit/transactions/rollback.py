@@ -17,7 +17,7 @@ _COPIED_MAX_BYTES: Final = 100_000
 class Rollback:
     """An entity's version, and an undo log. Where such a log does not work, a small state is copied instead."""
 
-    __slots__ = ("_copy", "_entity", "_newer_fields", "log", "version")
+    __slots__ = ("_copy", "_entity", "_newer_fields", "_stored_at", "log", "version")
 
     def __init__(self, entity: Entity, handlers: Sequence[str]) -> None:
         """Prepare for running these handlers. With none, only a recovery can undo events."""
@@ -26,6 +26,7 @@ class Rollback:
         self._copy: bytes | None = None
         self.log: UndoLog | None = None
         self._newer_fields = entity.newer_fields
+        self._stored_at = entity.stored_at
         if entity.entity_type.keeps_state:
             self._copy = entity.entity_type.state_encoding.encode(entity.state)
         elif handlers:
@@ -49,6 +50,7 @@ class Rollback:
             assert self._copy is not None
             entity.state = entity.entity_type.state_encoding.decode(self._copy)
             entity.newer_fields = self._newer_fields
+            entity.stored_at = self._stored_at
             return entity.go_back(entity.state, self.version)
         if self.log is not None and entity.undo(self.log, self.version):
             return True
