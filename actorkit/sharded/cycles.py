@@ -5,7 +5,7 @@ actor's mailbox, while that actor's turn has an open call to one of those caller
 
 An open call need not be awaited: the turn may have passed it to ``begin`` or to a task, and may end without its answer.
 So each caller has a mark that says whether its turn awaits the call directly. Only a cycle of such calls is a certain
-deadlock, and is broken at once. Any other is broken just before a deadline, when waiting can no longer help.
+deadlock, and is broken at once. Any other is broken just before the waiting call's deadline, which it would miss.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from actorkit.sharded.turn import Turn
 CALLERS_MAX: Final = 32
 _REACHED_MAX: Final = 256
 _HOPELESS_S: Final = 0.3
+_HOPELESS_SHARE: Final = 0.2
 
 
 def note_caller(turn: Turn, call: Call[Any]) -> None:
@@ -52,20 +53,22 @@ def break_cycles(
     """Fail the calls that wait for ``turn`` while ``turn`` waits for them. ``turn_of`` finds other local turns."""
     before = turn.suspects or {}
     turn.suspects = {}
-    own_end_s = min(turn.limit_s, turn.drained_s)
-    if turn.call is not None and not turn.call.has_ended:
-        own_end_s = min(own_end_s, turn.call.deadline)
+    own_calls = set(turn.open_calls())
     reached = _reached(turn, turn_of)
     for call in waiting:
         if not call.callers or call.progress != "queued":
             continue
-        for cycle in _cycles(turn, call, reached):
+        for cycle in _cycles(call, call in own_calls, reached):
             turn.suspects[call] = cycle.first
             # A reply may be on its way, and have been overtaken. So the cycle must last from one check to the next.
             has_lasted = before.get(call) is cycle.first
-            if (has_lasted and cycle.is_awaited) or min(call.deadline, own_end_s) - now_s <= _HOPELESS_S:
+            if (has_lasted and cycle.is_awaited) or _is_hopeless(call, now_s):
                 call.fail(_error(turn, cycle))
             break
+
+
+def _is_hopeless(call: Call[Any], now_s: float) -> bool:
+    return call.deadline - now_s <= min(_HOPELESS_S, _HOPELESS_SHARE * (call.deadline - call.begun_s))
 
 
 def _reached(turn: Turn, turn_of: Callable[[PersistenceId], Turn | None]) -> dict[str, _Path]:
@@ -83,10 +86,10 @@ def _reached(turn: Turn, turn_of: Callable[[PersistenceId], Turn | None]) -> dic
     return reached
 
 
-def _cycles(turn: Turn, call: Call[Any], reached: dict[str, _Path]) -> Iterator[_Path]:
+def _cycles(call: Call[Any], is_own: bool, reached: dict[str, _Path]) -> Iterator[_Path]:
     """Yield the cycles that a waiting call closes, without the turn's own actor. The shortest comes first."""
     callers = call.callers
-    if callers[-1][0] == str(turn.pid) and call in (turn.calls or ()):
+    if is_own:
         yield _Path(call, (), callers[-1][1])
     for place in reversed(range(len(callers))):
         path = reached.get(callers[place][0])

@@ -67,6 +67,13 @@ class Shed(msgspec.Struct, frozen=True):
     error: CallError
 
 
+def _waiting_like(call: Call[Any], shard: Shard) -> int:
+    """Count the shard's waiting calls of this call's kind. The backlog of a slow actor must not displace others."""
+    if call.handler.kind.is_sharded:
+        return shard.waiting_for_actors
+    return len(shard.waiting) - shard.waiting_for_actors
+
+
 def _may_follow(shard: Shard, node: str | None) -> bool:
     """Return whether a call can be dispatched to ``node`` without overtaking the shard's calls in flight."""
     return not shard.out or shard.out_to == (node, shard.owner_tenure)
@@ -128,7 +135,7 @@ class Routing:
             self._wait(shard, self.take_waiting(shard))
         if shard.direct and not shard.out:
             self.effects.append(Dispatch(call, shard))
-        elif len(shard.waiting) >= settings.buffer_max_calls:
+        elif _waiting_like(call, shard) >= settings.buffer_max_calls:
             what = f"the call buffer of shard {shard.number}"
             full = Overloaded(what, limit=settings.buffer_max_calls, setting="ShardingSettings.buffer_max_calls")
             self.effects.append(Shed(call, full))
@@ -158,11 +165,15 @@ class Routing:
     def _wait(self, shard: Shard, calls: list[Call[Any]]) -> None:
         shard.waiting += calls
         self.waiting += len(calls)
+        for call in calls:
+            if call.handler.kind.is_sharded:
+                shard.waiting_for_actors += 1
 
     def take_waiting(self, shard: Shard) -> list[Call[Any]]:
         """Remove and return the calls that wait for the shard, in order, without those that have ended."""
         calls = shard.waiting
         shard.waiting = []
+        shard.waiting_for_actors = 0
         self.waiting -= len(calls)
         return sorted([call for call in calls if not call.has_ended], key=_by_order)
 

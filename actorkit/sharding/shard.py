@@ -64,6 +64,8 @@ class Shard:
         """True if the owner has sent a call back, as a stopping node does. Calls then wait for ``Routing.tick``."""
         self.waiting: list[Call[Any]] = []
         """The calls that can be neither delivered locally nor sent to another node at present."""
+        self.waiting_for_actors = 0
+        """The number of calls in ``waiting`` that go to sharded actors."""
         self.out = 0
         """The number of calls that were sent to another node and are not answered yet."""
         self.out_to: tuple[str | None, int] | None = None
