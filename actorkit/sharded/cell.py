@@ -31,6 +31,7 @@ from actorkit.sharded.counts import Counts
 from actorkit.sharded.declaration import ShardedType
 from actorkit.sharded.fences import FenceSource
 from actorkit.sharded.settings import ShardedSettings
+from actorkit.sharded.stops import Stops
 from actorkit.sharded.turn import Turn
 from actorkit.sharding.shard import Shard
 
@@ -52,6 +53,7 @@ class Surroundings:
     actors: ActorSettings
     randomness: Randomness
     fences: FenceSource
+    stops: Stops
     variables: Context
     """The context variables of the node's start. No caller's variables reach an actor."""
     has_lease: Callable[[], bool]
@@ -113,7 +115,9 @@ class Cell:
     def is_idle(self) -> bool:
         """True if the instance could be stopped without delaying anything."""
         activation = self.activation
-        return self.task is None and activation is not None and not activation.is_kept_alive
+        if self.task is not None or activation is None:
+            return False
+        return activation.stop_reason is None and not activation.is_kept_alive
 
     def waiting_calls(self) -> list[Call[Any]]:
         items = (*(self.passing or ()), *(self.mailbox or ()))
@@ -287,10 +291,7 @@ class Cell:
             elif self.paused and not self.passing:
                 activation.stop(self.paused)
             if activation.stop_reason:
-                activation.end()
-                limit_s = self.around.loop.time() + self.around.settings.stop_timeout_s
-                self.turn = Turn(self.pid, _STOPPED, _stop, (activation,), self._variables, limit_s)
-                return self.turn
+                return self._stopping_turn(activation)
             queue = self.passing or self.mailbox
             assert queue
             item = queue.popleft()
@@ -334,6 +335,19 @@ class Cell:
         if tracing.tracer is not None:
             turn.span = turn.context.run(tracing.tracer.actor, call)
         return turn
+
+    def _stopping_turn(self, activation: Activation) -> Turn | None:
+        around = self.around
+        # After a lost lease, a late hook would run beside the successor. Otherwise, a call may wait for the successor.
+        is_urgent = activation.stop_reason == "lease-lost" or bool(self.passing)
+        if not self.paused and self.waiting_calls():
+            is_urgent = True
+        if not around.stops.may_begin(self, is_moving=self.paused is not None, is_urgent=is_urgent):
+            return None
+        activation.end()
+        limit_s = around.loop.time() + around.settings.stop_timeout_s
+        self.turn = Turn(self.pid, _STOPPED, _stop, (activation,), self._variables, limit_s)
+        return self.turn
 
     def _starting_turn(self) -> Turn | None:
         around = self.around
@@ -389,6 +403,7 @@ class Cell:
             self.counts.stops[reason] = self.counts.stops.get(reason, 0) + 1
             self.counts.active -= 1
             self.activation = None
+            self.around.stops.ended(self)
 
     def _answer(self, turn: Turn, call: Call[Any], result: object, error: BaseException | None) -> BaseException | None:
         """End the call. Return the exception that supervision must decide on, if there is one."""

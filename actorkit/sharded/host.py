@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from actorkit._util.clock import Randomness
 from actorkit.actor.settings import ActorSettings
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
 from actorkit.errors import ActorkitError, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
@@ -31,6 +32,7 @@ from actorkit.sharded.fences import FenceSource
 from actorkit.sharded.moves import Moves
 from actorkit.sharded.registry import Registry
 from actorkit.sharded.settings import ShardedSettings
+from actorkit.sharded.stops import Stops
 from actorkit.sharded.turn import Turn, current_turn
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
@@ -69,7 +71,9 @@ class ShardedHost:
         """The least recently called comes first."""
         self._by_shard: dict[Shard, dict[Cell, None]] = {}
         self._counts: dict[str, Counts] = {}
-        self._moves = Moves(self._by_shard, settings, handoffs_max=sharding.handoffs_max)
+        self._stops = Stops(self._loop)
+        self.stopping = self._stops.running
+        self._moves = Moves(self._by_shard, self._stops, settings, handoffs_max=sharding.handoffs_max)
         self._fences = FenceSource(region.services, timeout_s=sharding.acquire_timeout_s)
         self._around = Surroundings(
             loop=self._loop,
@@ -78,6 +82,7 @@ class ShardedHost:
             actors=actors,
             randomness=randomness,
             fences=self._fences,
+            stops=self._stops,
             variables=copy_context(),
             has_lease=cluster.valid,
             watch=self._watch,
@@ -98,6 +103,7 @@ class ShardedHost:
             may_hand_off=self._may_hand_off,
         )
         cluster.subscribe(self._heartbeat_answered)
+        cluster.subscribe(self._keep_entities_served)
 
     # ---------------------------------------------------------------------------------------------------------- types
 
@@ -129,6 +135,17 @@ class ShardedHost:
         # One handler never runs inside another, so that a chain of calls cannot exhaust the stack.
         if turn is not None or call.handler not in cell.type.plain or not cell.run_at_once(call):
             self._put(cell, call)
+        return True
+
+    def notes_last_call(self, call: Call[Any]) -> bool:
+        """Return True if a ``stopped`` hook has begun this call to an entity, and let the other hooks wait for it."""
+        turn = current_turn.get()
+        if turn is None or call.remote is not None:
+            return False
+        cell = self._cells.get(turn.pid)
+        if cell is None or cell.turn is not turn or cell not in self.stopping:
+            return False
+        self._stops.note_call(call.future)
         return True
 
     def deliver(self, shard: Shard, call: Call[Any]) -> None:
@@ -249,6 +266,11 @@ class ShardedHost:
     def _may_hand_off(self, number: int) -> bool:
         return self._moves.is_stopped(self._region.shards[number], self._loop.time())
 
+    def _keep_entities_served(self) -> None:
+        """If all nodes stop at once, take over the shards of those that end first. ``stopped`` may save to any."""
+        if self._cells and self._cluster.myself.status is Status.LEAVING and not self._cluster.up:
+            self._region.leases.take_free_shards()
+
     def drop(self, shard: Shard) -> list[Call[Any]]:
         """Stop the instances of a shard that has gone, if any are left. Return the calls that have not run."""
         calls: list[Call[Any]] = []
@@ -261,6 +283,7 @@ class ShardedHost:
     async def stop(self) -> None:
         """Stop the instances that no hand-off has stopped, while the node's entities are still served."""
         self._moves.is_node_stopping = True
+        self._keep_entities_served()
         try:
             # A list, so that every shard is asked.
             while not all([self._may_hand_off(shard.number) for shard in self._by_shard]):  # noqa: C419

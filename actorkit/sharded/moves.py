@@ -18,10 +18,12 @@ from typing import Final
 from actorkit.sharded.activation import StopReason
 from actorkit.sharded.cell import Cell
 from actorkit.sharded.settings import ShardedSettings
+from actorkit.sharded.stops import Stops
 from actorkit.sharding.shard import Shard
 
-_STOPPING_MAX: Final = 1_000
-"""No further shard is paused while this many actors stop. Their last calls to entities would overload the node."""
+_BURST_CELLS: Final = 400
+_BURST_S: Final = 0.05
+"""No further shard is paused for this long after so many cells. By then, ``Stops`` shows whether they wait."""
 _PACED_S: Final = 0.5
 """A shard that has been paused for longer keeps no other from being paused. It may have a stuck actor."""
 _FORGOTTEN_S: Final = 1.0
@@ -40,9 +42,10 @@ class Moves:
     """The paused shards of one node. ``cells`` has the cells of each shard."""
 
     def __init__(
-        self, cells: Mapping[Shard, Collection[Cell]], settings: ShardedSettings, *, handoffs_max: int
+        self, cells: Mapping[Shard, Collection[Cell]], stops: Stops, settings: ShardedSettings, *, handoffs_max: int
     ) -> None:
         self._cells = cells
+        self._stops = stops
         self._passing_s = settings.drain_timeout_s + settings.stop_timeout_s
         self._handoffs_max = handoffs_max
         self.pauses: dict[Shard, _Pause] = {}
@@ -66,11 +69,14 @@ class Moves:
         return all(cell.is_quiet for cell in cells)
 
     def _has_room(self, now_s: float) -> bool:
+        if self._stops.moving:
+            return False
         recent = {shard: pause for shard, pause in self.pauses.items() if now_s < pause.began_s + _PACED_S}
         if self.is_node_stopping:
             # These shards go nowhere, so a pause lasts although its actors have stopped.
             recent = {shard: pause for shard, pause in recent.items() if self._has_instances(shard)}
-        return len(recent) < self._handoffs_max and sum(pause.cells for pause in recent.values()) < _STOPPING_MAX
+        burst = sum(pause.cells for pause in recent.values() if now_s < pause.began_s + _BURST_S)
+        return len(recent) < self._handoffs_max and burst < _BURST_CELLS
 
     def _has_instances(self, shard: Shard) -> bool:
         return not all(cell.is_quiet for cell in self._cells.get(shard, ()))

@@ -221,6 +221,17 @@ class LeaseKeeper:
         if not self.has_served:
             self._note_served()
 
+    def take_free_shards(self) -> None:
+        """Keep this node's shards, and acquire any that another node gives up, until a member is up again."""
+        if self._placed_for is None:
+            return
+        self._placed_for = None
+        for shard in self.shards:
+            shard.belongs_here = True
+            shard.belongs_to = None
+        self._placed.set()
+        self._wake_acquirers()
+
     def confirmed(self) -> None:
         self._was_displaced = False
         if self._router is not None:

@@ -7,7 +7,7 @@ transaction goes to its coordinator, and all other calls are routed. On a busy n
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -91,6 +91,15 @@ class Views(Publisher, Protocol):
 class ActorHost(Protocol):
     """The interface through which a region reaches the node's sharded actors."""
 
+    @property
+    def stopping(self) -> Collection[object]:
+        """The actors whose ``stopped`` hook is running. It is always the same collection."""
+        ...
+
+    def notes_last_call(self, call: Call[Any], /) -> bool:
+        """Return whether such a hook has begun this call to an entity."""
+        ...
+
     def has_type(self, name: str, /) -> bool:
         """Return whether the program has a class of sharded actors with this name."""
         ...
@@ -119,6 +128,7 @@ class Region:
     """
 
     actors: ActorHost
+    _stopping_actors: Collection[object] = ()
 
     def __init__(
         self,
@@ -281,6 +291,7 @@ class Region:
     def host_actors(self, actors: ActorHost) -> None:
         """Give the calls of sharded actors to ``actors``. Call it before ``start``."""
         self.actors = actors
+        self._stopping_actors = actors.stopping
         self.router.deliver_to_actor = actors.deliver
 
     def provide(self, extension: object) -> None:
@@ -376,6 +387,9 @@ class Region:
         is_new_work = kind.is_transaction or (call.handler.in_transactions and not call.handler.is_housekeeping)
         if kind.is_hop and call.remote is not None:
             is_new_work = _begins_transaction(call.args[0])
+        # An actor's last save belongs to work in progress. If it were refused, the actor's state would be lost.
+        if self._stopping_actors and is_new_work and self.actors.notes_last_call(call):
+            is_new_work = False
         if is_new_work and call.fence is None:
             call.is_new_work = True
             self.shedder.countdown -= 1

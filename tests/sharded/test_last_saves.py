@@ -1,0 +1,76 @@
+"""The saves of ``stopped`` arrive although all nodes stop together, or thousands of instances stop at once."""
+
+import asyncio
+
+import pytest
+
+from actorkit import ActorSystem, SystemSettings
+from actorkit.sharding.settings import ShardingSettings
+from tests.persistence.kit import LoopClock, outcome
+from tests.sharded.actors import IDLE_S, Probe, Shelf, details, forever, hooks
+from tests.sharded.clusters import NODES
+from tests.support.waiting import until
+
+
+def save_on_stop():
+    """Return the list that gets the result of each save: `None`, or its error."""
+    ends = []
+
+    async def save(actor):
+        ends.append("cancelled")
+        place = len(ends) - 1
+        ends[place] = await outcome(actor.system.get(Shelf, actor.entity_id).save(actor.items))
+
+    hooks["stopped"] = save
+    return ends
+
+
+async def activate(system, count):
+    await asyncio.gather(*(system.get(Probe, str(number)).add.begin(1) for number in range(count)))
+
+
+@pytest.mark.parametrize(("gap_s", "count"), [(0, 10), (0.002, 100), (0.02, 100)])
+async def test_all_nodes_stop_together(start, gap_s, count):
+    ends = save_on_stop()
+    cluster = await start(shards=16)
+    await cluster.on("node-1", lambda system: activate(system, count))
+    processes = [cluster.node(node).process for node in NODES]
+    for node in NODES:
+        cluster.node(node).leave()
+        await asyncio.sleep(gap_s)
+    await until(lambda: not any(process.alive for process in processes), within_s=30)
+    assert ends == count * [None]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("reason", ["idle", "node-stopping"])
+async def test_instances_that_stop_at_once_do_not_overload_the_entities(reason):
+    ends = save_on_stop()
+    settings = SystemSettings(sharding=ShardingSettings(buffer_max_calls=500))
+    async with ActorSystem(shards=1, clock=LoopClock(), settings=settings) as system:
+        await system.served()
+        await activate(system, 1_200)
+        if reason == "idle":
+            await asyncio.sleep(IDLE_S + 2)
+    assert ends == 1_200 * [None]
+    assert set(details("stopped")) == {reason}
+
+
+@pytest.mark.thorough
+async def test_stuck_hooks_do_not_wait_for_each_other():
+    hooks["stopped"] = forever
+    async with ActorSystem(shards=4, clock=LoopClock()) as system:
+        await activate(system, 1_000)
+        began_s = system.loop.time()
+    assert system.loop.time() - began_s < 4
+    assert len(details("stopped")) == 1_000
+
+
+async def test_a_call_does_not_wait_for_the_hooks_of_other_instances(system):
+    hooks["stopped"] = lambda _: asyncio.sleep(0.03)
+    await activate(system, 1_000)
+    await asyncio.sleep(IDLE_S - 0.1)
+    await until(lambda: details("stopped"), within_s=1)
+    waiting = [each.id for each in system.sharded.instances(limit=1_000) if not each.running]
+    assert await system.get(Probe, waiting[0]).add(2) == 1
+    assert len(details("stopped")) < 1_000
