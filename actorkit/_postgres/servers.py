@@ -254,10 +254,16 @@ class Servers:
                     f"{self.place} is a pooler that allows no transactions. Set its pool_mode to transaction or "
                     "session."
                 ) from error
+            if isinstance(error, MISTAKES) and "root certificate file" in str(error):
+                raise ConfigurationError(
+                    f"The certificate of {self.place} cannot be verified, because there is no root certificate. Add "
+                    "sslrootcert=FILE to the URL, with the certificate of the server's authority, or sslrootcert=system "
+                    "for a public authority."
+                ) from error
             if isinstance(error, MISTAKES):
                 raise ConfigurationError(
                     f"{self.place} refuses the connection: {error}. Check the database, the role and the password in "
-                    "the URL."
+                    "the URL. The password can also come from a password file or from PGPASSWORD."
                 ) from error
             if isinstance(error, ValueError | OverflowError):
                 raise ConfigurationError(

@@ -393,6 +393,7 @@ async def test_channel_binding_is_honoured_or_refused_with_the_reason(monkeypatc
         port = free.getsockname()[1]
     monkeypatch.setenv("PGPORT", str(port))
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        monkeypatch.setenv("HOME", directory)  # It has no root certificate.
         server = PostgresServer(Path(directory))
         stack.callback(server.stop)
         request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=db -addext subjectAltName=IP:127.0.0.1"
@@ -415,6 +416,7 @@ async def test_channel_binding_is_honoured_or_refused_with_the_reason(monkeypatc
             f"app:Secret@{place}": "the login was rejected",
             f"trusted:Secret@{place}": "does not authenticate this role with SCRAM",
             f"app:Secret@{place}&sslmode=disable": "needs TLS",
+            f"app:Secret@127.0.0.1:{port}/postgres?sslmode=verify-full": "sslrootcert=",
         }.items():
             with pytest.raises(ConfigurationError, match=why) as raised:
                 await PostgresJournal(f"postgresql://{url}").open(4)
