@@ -134,7 +134,7 @@ def _annotations(cls: type[Any]) -> dict[str, Any]:
 
 def settings_in(defaults: object, within: Key = ()) -> Iterator[tuple[Key, Setting]]:
     """Yield the settings of an object, and of the groups in it."""
-    cls = cast("type[Any]", type(defaults))
+    cls = cast("Any", type(defaults))
     for name, annotation in _annotations(cls).items():
         default = getattr(defaults, name)
         if _is_group(default):
@@ -153,7 +153,7 @@ def _setting(name: str, annotation: Any, default: object) -> Setting:
 
 def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
     """Return ``defaults`` with the given values. Everything else keeps its default, also in a group that changes."""
-    cls = cast("type[Any]", type(defaults))
+    cls = cast("Any", type(defaults))
     changes: dict[str, object] = {}
     places: list[str] = []
     for name, annotation in _annotations(cls).items():

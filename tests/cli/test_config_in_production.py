@@ -69,6 +69,9 @@ def test_a_node_runs_the_tasks_and_projections_of_its_file(project):
         block_until(lambda: rows() == [("pen", 1)])
         assert "sales" in finished([*ACTORKIT, "projection", "list", "--config", "actorkit.toml"], project).stdout
     assert node.returncode == 0
+    with started([*ACTORKIT, "projection", "run", "shop.parts:Sales", "--config", "actorkit.toml"], project) as alone:
+        assert alone.stdout.readline().startswith("Running"), alone.stderr.read()
+    assert alone.returncode == 0
 
 
 def test_a_node_whose_tables_cannot_be_opened_says_so_and_leaves(project):
