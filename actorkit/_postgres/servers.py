@@ -257,8 +257,8 @@ class Servers:
             if isinstance(error, MISTAKES) and "root certificate file" in str(error):
                 raise ConfigurationError(
                     f"The certificate of {self.place} cannot be verified, because there is no root certificate. Add "
-                    "sslrootcert=FILE to the URL, with the certificate of the server's authority, or sslrootcert=system "
-                    "for a public authority."
+                    "sslrootcert=FILE to the URL, with the certificate of the server's authority, or "
+                    "sslrootcert=system for a public authority."
                 ) from error
             if isinstance(error, MISTAKES):
                 raise ConfigurationError(
