@@ -10,6 +10,7 @@ import click
 
 from actorkit import logs
 from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.config import current_config, current_password
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, table_of
 from actorkit.cli.user_code import module_name
 from actorkit.diff.comparing import Comparison, Report
@@ -67,18 +68,20 @@ def diff(
     """
     names = [module_name(module) for module in modules]
 
-    async def compare() -> Report:
+    async def compare(password: str) -> Report:
         async with AsyncExitStack() as opened:
-            store = await open_for_reading(journal)
+            store = await open_for_reading(journal, password)
             opened.push_async_callback(store.close)
-            old = await opened.enter_async_context(revision(before, journal, names, timeout_s))
-            new = await opened.enter_async_context(revision(after, journal, names, timeout_s))
+            old = await opened.enter_async_context(revision(before, journal, names, timeout_s, password))
+            new = await opened.enter_async_context(revision(after, journal, names, timeout_s, password))
             with progress_shown() as bars:
                 return await Comparison(store, old, new, types=types, ignored=ignore, limit=limit, progress=bars).run()
 
     logs.configure(level="WARNING")
     try:
-        report = asyncio.run(compare())
+        report = asyncio.run(compare(_password(journal)))
+    except click.ClickException as error:
+        raise _NotCompared(error.message) from None
     except (ActorkitError, OSError) as error:
         raise _NotCompared(printable(str(error), keep_newlines=True)) from error
     except Exception as error:
@@ -90,6 +93,14 @@ def diff(
         _print(report)
     if report.has_findings:
         raise SystemExit(1)
+
+
+def _password(url: str) -> str:
+    """Return the configured password as text, because the revisions run in processes of their own."""
+    source = current_config().password("journal", url)
+    if source is None:
+        return ""
+    return current_password(source)
 
 
 def _print(report: Report) -> None:

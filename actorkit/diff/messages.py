@@ -28,6 +28,8 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
     """The user's working tree. Nothing may be imported from there, unless it is the revision."""
     modules: list[str]
     """If empty, those that the journal names."""
+    password: str = ""
+    """If not empty, it replaces the password of ``journal``."""
 
 
 class DeclaredView(msgspec.Struct, frozen=True):

@@ -9,9 +9,13 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 
 
-async def open_for_reading(url: str) -> Store:
+async def open_for_reading(url: str, password: str = "") -> Store:
     """Open a journal without creating or migrating it. A PostgreSQL standby will do. Raises ``ConfigurationError``."""
     store = journal_from_url(url)
+    if password:
+        from actorkit.journal.postgres import PostgresJournal
+
+        store = PostgresJournal(url, password=lambda: password)
     parts = parts_of(store)
     if (maintenance := parts.maintenance) is None:
         raise ConfigurationError(f"{redact(url)} is an in-memory journal. Give a sqlite:// or postgresql:// URL.")

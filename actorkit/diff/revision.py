@@ -63,10 +63,13 @@ class Revision:
 
 
 @asynccontextmanager
-async def revision(name: str, journal: str, modules: list[str], timeout_s: float) -> AsyncGenerator[Revision]:
+async def revision(
+    name: str, journal: str, modules: list[str], timeout_s: float, password: str = ""
+) -> AsyncGenerator[Revision]:
     """Loads a Git revision of the current directory's repository, or else the directory of that name."""
     with tempfile.TemporaryDirectory(prefix="actorkit-diff-") as scratch:
         load = await asyncio.to_thread(locate, name, Path(scratch), journal, modules)
+        load = msgspec.structs.replace(load, password=password)
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-B", "-c", _START, str(Path(__file__).parents[2])),
             stdin=subprocess.PIPE,

@@ -144,7 +144,7 @@ class _Worker:
 
     async def open(self, request: Load) -> list[str]:
         """Opens the journal, and returns the modules to import."""
-        self._store = await open_for_reading(request.journal)
+        self._store = await open_for_reading(request.journal, request.password)
         forms = await self._store.read_forms()
         named = (module for type in sorted({form.type for form in forms.forms}) for module in modules_of(type, forms))
         return request.modules or list(dict.fromkeys(named))

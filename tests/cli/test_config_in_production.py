@@ -120,6 +120,8 @@ def test_nodes_and_commands_follow_a_rotating_password(project, monkeypatch):
             assert "n1" in operator("members").stdout
             backup = operator("journal", "backup", "backup")
             assert backup.returncode == 0, backup.stderr
+            compared = operator("diff", "--before", ".")
+            assert compared.returncode == 0, compared.stderr
             # Another URL may be another server or role, so it does not get the password.
             assert operator("members", "--journal", f"{url}&application_name=other").returncode == 1
             node.terminate()
