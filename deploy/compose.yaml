@@ -57,7 +57,11 @@ services:
     # A new volume belongs to root.
     user: root
     entrypoint: ["sh", "-c"]
-    command: ['actorkit journal init "$$ACTORKIT_JOURNAL" && actorkit journal token > /run/actorkit/token']
+    # Your application's file may have the number of shards.
+    command:
+      - >-
+        if [ -f actorkit.toml ]; then export ACTORKIT_CONFIG=actorkit.toml; fi;
+        actorkit journal init "$$ACTORKIT_JOURNAL" && actorkit journal token > /run/actorkit/token
     volumes:
       - token:/run/actorkit
     depends_on:

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
 
 import click
 
+from actorkit._postgres.address import parse_address
 from actorkit._postgres.dsn import PasswordSource, postgres_body
-from actorkit._util.redaction import redact
-from actorkit.cli.config_file import UNDECODED, ConfigError, Given, Key, read_entries, read_text, why_unreadable
-from actorkit.cli.config_values import changed, settings_in
+from actorkit.cli.config_file import UNDECODED, ConfigError, Given, Key, Layer, read_entries, read_text, why_unreadable
+from actorkit.cli.config_values import Setting, changed, settings_in
 from actorkit.config import SystemSettings
+from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.journal.urls import journal_from_url
@@ -57,7 +58,7 @@ class Config:
         variable = variable_of(key)
         value = self.environment.get(variable)
         if value or (may_be_empty and value is not None):
-            return Given(value, variable)
+            return Given(value, variable, Layer.ENVIRONMENT)
         return self.entries.get(key)
 
     def text(self, name: str) -> Given | None:
@@ -76,7 +77,7 @@ class Config:
                 found[key] = given
         # This older variable is the default of the setting, but like every variable it overrides the file.
         if _LOCKS in found and variable_of(_LOCKS) not in self.environment and _LOCKS_VARIABLE in self.environment:
-            found[_LOCKS] = Given(self.environment[_LOCKS_VARIABLE], _LOCKS_VARIABLE)
+            found[_LOCKS] = Given(self.environment[_LOCKS_VARIABLE], _LOCKS_VARIABLE, Layer.ENVIRONMENT)
         return found
 
     def settings(self, defaults: S, *within: str) -> S:
@@ -90,12 +91,24 @@ class Config:
         """
         configured = self.text(database)
         if configured is None:
-            is_meant = redact(url) == url  # The URL has no password of its own.
-        else:
-            is_meant = configured.value == url
-        if not is_meant or postgres_body(url) is None:
+            configured = Given(url, "the URL", Layer.COMMAND_LINE)
+        if configured.value != url:
             return None
-        return password_source(self.text(f"{database}_password_file"), self.text(f"{database}_password_function"))
+        file = self.text(f"{database}_password_file")
+        function = self.text(f"{database}_password_function")
+        return password_source(configured, file, function)
+
+    def shards(self, url: str) -> int | None:
+        """Return the number of shards that the nodes expect, unless ``url`` is not their journal."""
+        configured = self.text("journal")
+        if configured is not None and configured.value != url:
+            return None
+        given = self.given(("shards",))
+        if given is None or given.layer is Layer.FILE:
+            given = self.entries.get(("node", "shards"), given)
+        if given is None:
+            return None
+        return cast("int", Setting("shards", int, is_optional=False, default=None).convert(given))
 
     def store(self, url: str, password: PasswordSource | None) -> Store:
         """Create the store for a URL, with the settings of its engine. The store is not opened."""
@@ -128,8 +141,29 @@ class Config:
         return settings
 
 
-def password_source(file: Given | None, function: Given | None) -> PasswordSource | None:
-    """Return what the options ``..._password_file`` and ``..._password_function`` name."""
+def _has_password(url: str) -> bool:
+    try:
+        return parse_address(url).password is not None
+    except ConfigurationError:
+        return False  # The code that opens the URL reports the mistake.
+
+
+def password_source(url: Given, file: Given | None, function: Given | None) -> PasswordSource | None:
+    """Return what the options ``..._password_file`` and ``..._password_function`` name for a URL.
+
+    These two and the URL's own password are three ways to give one value, so the highest layer decides. Within a layer,
+    the URL comes last. SQLite needs no password, so that the same file serves in development.
+    """
+    if postgres_body(str(url.value)) is None:
+        return None
+    ways = [each for each in (file, function) if each is not None]
+    if ways and _has_password(str(url.value)):
+        ways.append(url)
+    highest = max((each.layer for each in ways), default=Layer.FILE)
+    if file is not None and file.layer < highest:
+        file = None
+    if function is not None and function.layer < highest:
+        function = None
     if file is not None and function is not None:
         raise ConfigError(f"{file.place} and {function.place} both give the password. Remove one.")
     if file is not None:

@@ -11,6 +11,7 @@ import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
+from enum import IntEnum
 from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
 
@@ -28,6 +29,7 @@ _MARKS: Final = (
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
 )
 _POSITION: Final = re.compile(r"\(at line (\d+), column \d+\)")
+_PLACEHOLDER: Final = re.compile(r"\$\{[^{}]+\}")
 _QUOTED: Final = re.compile(r""" (?:'.*'|".*"|\(.*\))""")
 
 
@@ -37,6 +39,14 @@ class ConfigError(click.ClickException):
     exit_code = 2
 
 
+class Layer(IntEnum):
+    """Where a value comes from. A higher layer overrides a lower one."""
+
+    FILE = 0
+    ENVIRONMENT = 1
+    COMMAND_LINE = 2
+
+
 @dataclass(frozen=True)
 class Given:
     """A value that the user has set, and where."""
@@ -44,6 +54,7 @@ class Given:
     value: object = field(repr=False)
     place: str
     """The file, the line and the key; or the name of the variable."""
+    layer: Layer = Layer.FILE
 
 
 def read_text(file: Path) -> str:
@@ -98,6 +109,12 @@ def read_entries(file: Path) -> dict[Key, Given]:
         place = f"{file}, line {lines[written]}: {'.'.join(written)}"
         if UNDECODED in str(value):
             raise ConfigError(f"{place} has a character in an unknown encoding. Save the file as UTF-8.")
+        if _PLACEHOLDER.search(str(value)):
+            # Taken as it stands, such a URL would open a new, empty journal.
+            raise ConfigError(
+                f"{place} has a ${{...}}, but the file does not expand variables. Write the value itself, or remove "
+                "the key and set its ACTORKIT_ variable."
+            )
         if key in entries:
             raise ConfigError(f"{place} is set twice. Remove it, or {entries[key].place}.")
         entries[key] = Given(value, place)

@@ -26,6 +26,10 @@ _UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 _TRUE: Final = ("true", "yes", "on", "1")
 _FALSE: Final = ("false", "no", "off", "0")
 _MAY_BE_ZERO: Final = frozenset({"restarts_max"})
+_MAY_BE_ENDLESS: Final = frozenset({"passivate_after_s", "keys_window_s", "snapshot_after_recovery_s"})
+"""Other times go into timers, leases and SQL, which need a finite number."""
+_NEVER_ZERO: Final = frozenset({"timeout", "deadline", "limit", "poll", "heartbeat", "round", "lease"})
+"""Users write 0 for "no timeout" or "never", but each attempt would time out, or a loop would never pause."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -43,6 +47,11 @@ class Setting:
         """Users write 0 for "no limit", but a limit of 0 would let nothing through."""
         is_limit = self.kind is int and "max" in self.name.split("_")
         return int(is_limit and self.default != 0 and self.name not in _MAY_BE_ZERO)
+
+    @property
+    def is_positive(self) -> bool:
+        """Whether the value is a time that must not be 0."""
+        return self.kind is float and self.default != 0 and not _NEVER_ZERO.isdisjoint(self.name.split("_"))
 
     @property
     def choices(self) -> dict[str, object]:
@@ -66,9 +75,13 @@ class Setting:
         elif self.kind is int:
             text = f"a whole number from {self.minimum}"
         elif self.kind is float and self.name.endswith("_s") and not self.name.endswith("_per_s"):
-            text = "a number of seconds from 0, without a unit"
+            text = "a finite number of seconds from 0, without a unit"
+            if self.is_positive:
+                text = "a finite number of seconds above 0, without a unit"
+            elif self.name in _MAY_BE_ENDLESS:
+                text = "a number of seconds from 0, without a unit, or inf"
         elif self.kind is float:
-            text = "a number from 0"
+            text = "a finite number from 0"
         else:
             return ""
         if self.is_optional:
@@ -84,13 +97,13 @@ class Setting:
         raise ConfigError(f"{given.place} must be {self.expected}.")
 
     def _converted(self, value: object) -> object:
+        text = str(value).strip().lower()
+        if self.is_optional and text == "none":
+            return None
         if self.kind is str:
             if not isinstance(value, str):
                 raise ValueError
             return value
-        text = str(value).strip().lower()
-        if self.is_optional and text == "none":
-            return None
         if self.choices:
             return self.choices[text]
         if self.kind is bool:
@@ -107,6 +120,10 @@ class Setting:
         if math.isnan(number) or number < self.minimum:
             raise ValueError
         if self.kind is float:
+            if math.isinf(number) and self.name not in _MAY_BE_ENDLESS:
+                raise ValueError
+            if number == 0 and self.is_positive:
+                raise ValueError
             return number
         if number >= sys.maxsize:
             return sys.maxsize

@@ -13,6 +13,7 @@ import click
 from actorkit._postgres.dsn import postgres_body
 from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.config import current_config
 from actorkit.cli.opened import (
     as_json,
     migrate_sqlite,
@@ -71,13 +72,17 @@ def journal() -> None:
 @journal.command(cls=JournalCommand)
 @_journal_url
 @click.option(
-    "--shards", type=int, help="The number of shards of a new journal; 256 by default. It cannot be changed later."
+    "--shards",
+    type=int,
+    help="The number of shards of a new journal; by default that of --config, or 256. It cannot be changed later.",
 )
 def init(url: str, shards: int | None) -> None:
     """Create the journal if it does not exist.
 
     Nodes create the journal themselves if they have the privileges. Use this command when they do not.
     """
+    if shards is None:
+        shards = current_config().shards(url)
 
     async def work(store: KeptStore) -> None:
         await store.open(shards)

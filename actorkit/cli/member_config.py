@@ -18,7 +18,7 @@ from click.core import ParameterSource
 
 from actorkit._util.redaction import redact
 from actorkit.cli.config import Config, config_option, current_config, load, use, variable_of
-from actorkit.cli.config_file import ConfigError, Given, Key
+from actorkit.cli.config_file import ConfigError, Given, Key, Layer
 from actorkit.cli.config_values import settings_in
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
@@ -32,7 +32,7 @@ _OTHER_VARIABLES: Final = frozenset(
     f"ACTORKIT_{name}" for name in ("ARCHIVE", "ERASURES", "LOCK_DIRECTORY", "OPERATOR", "SLOT", "TOKEN_FILE", "VAULT")
 )
 """The variables that the library or another command reads."""
-_SERVICE_LINK: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
+_SERVICE_LINK: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 """Kubernetes sets these variables for each Service, such as one that is named actorkit or actorkit-operations."""
 
 
@@ -90,6 +90,8 @@ def _expected(option: click.Parameter) -> str:
         text = f"a number from {kind.min}"
         if isinstance(kind, click.IntRange):
             text = f"a whole number from {kind.min}"
+        elif str(option.name).endswith("_s"):
+            text = f"a number of seconds from {kind.min}"
         if kind.max is not None:
             text += f" to {kind.max}"
         return text
@@ -121,6 +123,17 @@ def place_of(name: str) -> str:
     """Return where an option of the running command has its value from."""
     context = click.get_current_context()
     return _place(context, _options_of(context.command)[name])
+
+
+def as_given(name: str, value: object) -> Given:
+    """Return the value of an option of the running command, with its place and its layer."""
+    source = click.get_current_context().get_parameter_source(name)
+    layer = Layer.FILE
+    if source is ParameterSource.COMMANDLINE:
+        layer = Layer.COMMAND_LINE
+    elif source is ParameterSource.ENVIRONMENT:
+        layer = Layer.ENVIRONMENT
+    return Given(value, place_of(name), layer)
 
 
 @contextmanager
@@ -197,7 +210,9 @@ def _as_typed(option: click.Parameter, given: Given) -> str | list[str]:
     elif isinstance(value, str):
         return value
     elif type(value) in (int, Decimal) and isinstance(option.type, click.IntRange | click.FloatRange):
-        return str(value)
+        text = str(value)
+        if text.lstrip("-") != "NaN":  # click takes it for a number within any range.
+            return text
     raise ConfigError(f"{given.place} must be {_expected(option)}.")
 
 
@@ -241,6 +256,13 @@ def _why_unknown(key: Key, known: list[Key]) -> str:
     return "is unknown. The keys are the options in `actorkit node --help`, and those in docs/reference/settings.md."
 
 
+def _is_service_link(name: str) -> bool:
+    if _SERVICE_LINK.search(name):
+        return True
+    # Kubernetes puts a URL there. A number, as in ACTORKIT_HTTP_PORT=9000, is a user's mistake.
+    return name.endswith("_PORT") and "://" in os.environ[name]
+
+
 def unknown_variables() -> dict[str, str | None]:
     """Return the ``ACTORKIT_`` variables that nothing reads, each with a similar one that exists.
 
@@ -251,7 +273,7 @@ def unknown_variables() -> dict[str, str | None]:
     known = {"ACTORKIT_CONFIG", *_OTHER_VARIABLES, *(variable_of((name,)) for name in command.known)}
     known.update(variable for option in command.known.values() for variable in _variables(option))
     ours = [name for name in os.environ if name.upper().startswith("ACTORKIT_") and name not in known]
-    ours = [name for name in ours if not _SERVICE_LINK.search(name)]
+    ours = [name for name in ours if not _is_service_link(name)]
     known.update(map(variable_of, _setting_keys(with_projection=any("PROJECTION" in name.upper() for name in ours))))
     unknown: dict[str, str | None] = {}
     for name in sorted(set(ours) - known):

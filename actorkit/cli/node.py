@@ -16,6 +16,7 @@ from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
 from actorkit.cli.api_server import ApiServer
+from actorkit.cli.config import current_config
 from actorkit.cli.config_file import ConfigError
 from actorkit.cli.member_config import MemberCommand, blaming, member_config_option, place_of
 from actorkit.cli.node_projections import import_projections, projections_of
@@ -125,6 +126,10 @@ def node(
         raise click.BadParameter("Give a number of seconds.", param_hint=place_of("leave_delay_s"))
     if api is None and click.get_current_context().get_parameter_source("http") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--http is the address of an API. Name the API with --api MODULE:NAME.")
+    http_in_file = current_config().entries.get(("http",))
+    if api is None and http_in_file is not None:
+        # The node would pass its health checks and answer no request. The variable is exempt, because images set it.
+        raise ConfigError(f'{http_in_file.place} is the address of an API. Name the API with api = "MODULE:NAME".')
     # Before the imports, so that a module may configure structlog in its own way.
     logs.configure(json=not os.isatty(2), level=options["log_level"])
     with blaming("serve"):

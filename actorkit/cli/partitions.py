@@ -55,7 +55,9 @@ def _connector(url: str, *, writes: bool = True) -> Connector:
     required=True,
     help="A further partition. Repeat it for each.",
 )
-@click.option("--shards", type=int, help="The number of shards; 256 by default. It cannot be changed later.")
+@click.option(
+    "--shards", type=int, help="The number of shards; by default that of --config, or 256. It cannot be changed later."
+)
 @click.option(
     "--standby/--no-standby",
     default=True,
@@ -71,6 +73,8 @@ def create(url: str, others: tuple[str, ...], shards: int | None, standby: bool)
     connector = _connector(url)
     from actorkit.journal.postgres.partitions.creating import create_partitioned
 
+    if shards is None:
+        shards = current_config().shards(url)
     layout = asyncio.run(create_partitioned(connector, others, shards=shards, standby=standby))
     click.echo(f"The journal has {layout.shards} shards in {len(layout.urls)} partitions.")
 

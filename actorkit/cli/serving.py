@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 import click
 import structlog
 
-from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.terminal import printable
 from actorkit.cli.config import Database, current_config, password_source, tls_of
 from actorkit.cli.config_file import Given
-from actorkit.cli.member_config import blaming, checked_settings, described, place_of, unknown_variables
+from actorkit.cli.member_config import as_given, blaming, checked_settings, described, unknown_variables
 from actorkit.node import ActorSystem
 from actorkit.remoting.security import host_and_port
 from actorkit.workers import Worker
@@ -116,16 +116,14 @@ def _pop_given(options: dict[str, Any], name: str) -> Given | None:
     value = options.pop(name)
     if not value:
         return None
-    return Given(value, place_of(name))
+    return as_given(name, value)
 
 
-def pop_password(options: dict[str, Any], database: Database, url: str | None) -> PasswordSource | None:
-    """Remove the password options. SQLite needs none, so that the same file serves in development."""
+def pop_password(options: dict[str, Any], database: Database, url: str) -> PasswordSource | None:
+    """Remove the password options, and return the source of the password for ``url``."""
     file = _pop_given(options, f"{database}_password_file")
     function = _pop_given(options, f"{database}_password_function")
-    if url is None or postgres_body(url) is None:
-        return None
-    return password_source(file, function)
+    return password_source(as_given(database, url), file, function)
 
 
 def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:

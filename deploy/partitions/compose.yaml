@@ -101,6 +101,7 @@ services:
     entrypoint: ["sh", "-c"]
     command:
       - >-
+        if [ -f actorkit.toml ]; then export ACTORKIT_CONFIG=actorkit.toml; fi;
         actorkit journal create "$$ACTORKIT_JOURNAL" --partition postgresql://db1:5432,db1-standby:5432/capacity
         && actorkit journal token > /run/actorkit/token
     volumes:

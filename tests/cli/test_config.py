@@ -391,3 +391,98 @@ def test_any_text_is_read_or_refused_with_a_line(member, text):
     except ConfigError as error:
         places = [error.message]
     assert all("line " in place for place in places)
+
+
+def operator(*arguments, **variables):
+    return CliRunner().invoke(main, [*arguments, "--config", str(FILE)], env=variables)
+
+
+@pytest.mark.parametrize(
+    ("text", "arguments", "variables", "expected"),
+    [
+        ("shards = 8", [], {}, 8),
+        ("shards = 8\n[node]\nshards = 4", [], {}, 4),
+        ("[node]\nshards = 4", [], {"ACTORKIT_SHARDS": "16"}, 16),
+        ("shards = 8", ["--shards", "2"], {"ACTORKIT_SHARDS": "16"}, 2),
+        ("shards = 8", ["sqlite:///other.db"], {}, 256),
+    ],
+)
+def test_a_journal_is_created_with_the_shards_that_its_nodes_expect(member, text, arguments, variables, expected):
+    FILE.write_text(START + text)
+    assert f"has {expected} shards" in operator("journal", "init", *arguments, **variables).stdout
+
+
+def test_a_wrong_number_of_shards_creates_no_journal(member):
+    FILE.write_text(START + 'shards = "many"')
+    assert "line 3" in operator("journal", "init").stderr
+    assert not Path("shop.db").exists()
+
+
+BARE = "postgresql://u@127.0.0.1:1/shop"
+WITH_OWN = "postgresql://u:own@127.0.0.1:1/shop"
+
+
+@pytest.mark.parametrize(
+    ("text", "variables", "expected"),
+    [
+        (f'journal = "{WITH_OWN}"\njournal_password_file = "first"', {}, "first"),
+        ('journal_password_file = "first"', {"ACTORKIT_JOURNAL": BARE}, "first"),
+        # The Compose and Kubernetes files give such a URL, and mount no password file.
+        ('journal_password_file = "missing"', {"ACTORKIT_JOURNAL": WITH_OWN}, None),
+        ('journal_password_function = "os:getcwd"', {"ACTORKIT_JOURNAL": WITH_OWN}, None),
+        ("", {"ACTORKIT_JOURNAL": WITH_OWN, "ACTORKIT_JOURNAL_PASSWORD_FILE": "second"}, "second"),
+        (
+            f'journal = "{BARE}"\njournal_password_function = "os:getcwd"',
+            {"ACTORKIT_JOURNAL_PASSWORD_FILE": "second"},
+            "second",
+        ),
+    ],
+)
+@pytest.mark.thorough
+def test_the_highest_layer_gives_the_password(member, monkeypatch, text, variables, expected):
+    for name in ("first", "second"):
+        Path(name).write_text(name)
+    sources = []
+    store = Config.store
+
+    def recording_store(config, url, password):
+        sources.append(password)
+        return store(config, "memory://", None)
+
+    monkeypatch.setattr(Config, "store", recording_store)
+    assert member(text, "json", **variables).exit_code == 0
+    operator("members", **variables)
+    assert [each and each() for each in sources] == [expected, expected]
+
+    member(text, "json", "--journal", WITH_OWN, **variables)
+    assert sources[2] is None
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ('database = "sqlite:///${STAGE}.db"', "does not expand"),
+        ('http = "127.0.0.1:0"', "api ="),
+        ("grace_s = nan", "a number"),
+        ("persistence.deadline_default_s = inf", "finite"),
+        ("cluster.lease_s = inf", "finite"),
+        ("persistence.deadline_default_s = 0", "above 0"),
+        ("sharding.acquire_timeout_s = 0", "above 0"),
+        ("sharding.due_poll_s = 0", "above 0"),
+    ],
+)
+def test_a_value_that_cannot_do_what_it_says_is_refused(member, line, expected):
+    result = member(START + line, "--check")
+    assert result.exit_code == 2
+    assert "line 3" in result.stderr
+    assert expected in result.stderr
+
+
+def test_none_is_no_directory():
+    config = Config({}, {"ACTORKIT_POSTGRES__LOCK_DIRECTORY": "none"})
+    assert config.settings(PostgresSettings(), "postgres").lock_directory is None
+
+
+def test_a_port_number_is_not_taken_for_a_variable_of_kubernetes(member):
+    member.settings(ACTORKIT_HTTP_PORT="9000")
+    assert [each["variable"] for each in member.log] == ["ACTORKIT_HTTP_PORT"]

@@ -132,3 +132,18 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
         node.kill()
         node.wait()
     assert "unknown_variable" not in log.read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("text", "shards"), [(None, 256), ('shards = 8\njournal_password_file = "missing"\n', 8)])
+def test_the_setup_of_compose_creates_the_journal_that_the_nodes_expect(postgres, tmp_path, text, shards):
+    if text is not None:
+        (tmp_path / "actorkit.toml").write_text(text)
+    setup = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["setup"]
+    script = setup["command"][0].replace("$$", "$").replace("/run/actorkit/", "")
+    variables = environment()
+    variables["ACTORKIT_JOURNAL"] = f"{postgres.url}&password=own&schema={postgres.new_schema()}"
+    variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
+    done = subprocess.run([*setup["entrypoint"], script], cwd=tmp_path, env=variables, capture_output=True, text=True)
+    assert f"has {shards} shards" in done.stdout, done.stderr
+    assert (tmp_path / "token").read_text()
