@@ -64,7 +64,8 @@ class StateActor(PersistentActor[S, Never]):
     def state(self) -> S:
         """The current state. A command may change it in place, or assign another instance of its class.
 
-        Do not keep the object or its parts beyond the call: the next call gets a new one.
+        Do not keep the object or its parts beyond the call: the next call gets a new one. For that reason, attributes
+        of the instance do not outlast a call either.
         """
         state: S = self._entity.state
         return state

@@ -33,6 +33,7 @@ from actorkit.serialization.values import find_alteration
 
 STATE_MAX_BYTES: Final = 256_000
 """The largest encoded state. Each command that changes a state encodes, checks and stores all of it."""
+_OWN_ATTRIBUTES: Final = frozenset({"_entity", "__emptied__"})
 _UNENCODABLE: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError, AttributeError)
 
 
@@ -110,6 +111,9 @@ class StateType(EntityType):
                 entity.state = decode(before)
                 entity.newer_fields = newer_fields
                 raise
+            finally:
+                if not _OWN_ATTRIBUTES.issuperset(actor.__dict__):
+                    _renew_instance(entity)
             entity.state = decode(before)
             return reply
 
@@ -224,6 +228,8 @@ class StateType(EntityType):
             self._check_unchanged(entity.state, before, f"{self.cls.__qualname__}.{view.name}")
         finally:
             entity.state = self.state_encoding.decode(before)
+            if not _OWN_ATTRIBUTES.issuperset(entity.actor.__dict__):
+                _renew_instance(entity)
         return shown
 
     def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:
@@ -253,6 +259,14 @@ class StateType(EntityType):
                 # A command that stores this state reports the error.
                 return None
         return find_newer_fields(record.version, bytes(record.payload), rewritten, self._stored_names)
+
+
+def _renew_instance(entity: Any) -> None:
+    """Replace an instance that has attributes. They may refer to the old state object, where a change would be lost."""
+    actor = entity.entity_type.cls()
+    actor.attach(entity)
+    actor.__emptied__ = entity.actor.__emptied__
+    entity.actor = actor
 
 
 def _without_defaults(state: Any) -> Any:

@@ -172,6 +172,8 @@ class _RehearsedEntity:
         self.sequence = len(setting.history)
         self.checks: ChangeChecks | None = None
         """No call is watched, because ``check_foldings`` compares the whole state."""
+        is_stored = bool(setting.history) and setting.history[-1][1] != DELETED.type
+        self.stored_at = self.sequence if is_stored else -1
         self.newer_fields: Any = None
         self.actor: Any = None
         self.ids = list(setting.ids)

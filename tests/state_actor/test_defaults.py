@@ -5,7 +5,8 @@ from uuid import UUID, uuid4
 import pytest
 
 from actorkit import Rejected, State, StateActor, atomically, command, field
-from tests.state_actor.kit import Counter, restarted, versions
+from actorkit.testing import given
+from tests.state_actor.kit import Count, Counter, restarted, versions
 
 
 class Login(State):
@@ -50,3 +51,9 @@ async def test_a_generated_default_that_a_command_has_seen_is_durable(actor_syst
 
 def failing(system):
     return system.get(Counter, "z").add(-1)
+
+
+def test_given_runs_a_command_that_changes_nothing():
+    given(Counter).when(lambda counter: counter.add(0)).and_when(lambda counter: counter.current_version()).replies(0)
+    stored = given(Counter, Count(2)).when(lambda counter: counter.add(0))
+    stored.and_when(lambda counter: counter.current_version()).replies(1)
