@@ -50,6 +50,7 @@ class Moves:
         self._handoffs_max = handoffs_max
         self.pauses: dict[Shard, _Pause] = {}
         self.is_node_stopping = False
+        self._last_pause_s = 0.0
 
     def is_stopped(self, shard: Shard, now_s: float) -> bool:
         """Pause a shard when its turn has come. Return True once it has no instance."""
@@ -62,6 +63,7 @@ class Moves:
             if self.is_node_stopping:
                 reason = "node-stopping"
             self.pauses[shard] = _Pause(reason, now_s, now_s, len(cells))
+            self._last_pause_s = now_s
             for cell in cells:
                 cell.pause(reason)
         elif cells:
@@ -96,13 +98,19 @@ class Moves:
             cell.let_nested_calls_pass()
 
     def _may_pass(self, shard: Shard, now_s: float, *, late_turns_count: bool) -> bool:
-        if now_s >= self.pauses[shard].began_s + self._passing_s or shard.draining:
+        if self._is_passing_over(shard, now_s) or shard.draining:
             return False
         if self.is_node_stopping:
             # No next owner would take the call.
             return True
         turns = (cell.turn for cell in self._cells.get(shard, ()))
         return any(turn and (late_turns_count or not turn.is_late) and turn.open_calls() for turn in turns)
+
+    def _is_passing_over(self, shard: Shard, now_s: float) -> bool:
+        if self.is_node_stopping:
+            # The hooks of the last shard may call an actor of the first.
+            return now_s >= self._last_pause_s + self._passing_s
+        return now_s >= self.pauses[shard].began_s + self._passing_s
 
     def check(self, now_s: float) -> None:
         """Resume the shards that stay after all, and let the calls pass that the others may wait for."""
@@ -114,7 +122,7 @@ class Moves:
             elif self._may_pass(shard, now_s, late_turns_count=True):
                 for cell in cells:
                     cell.let_nested_calls_pass()
-            elif now_s >= pause.began_s + self._passing_s:
+            elif self._is_passing_over(shard, now_s):
                 for cell in cells:
                     cell.hold_all_calls()
 

@@ -7,8 +7,8 @@ import pytest
 from actorkit import ActorSystem, SystemSettings
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import LoopClock, outcome
-from tests.sharded.actors import IDLE_S, Probe, Shelf, details, forever, hooks
-from tests.sharded.clusters import NODES
+from tests.sharded.actors import IDLE_S, Probe, Shelf, details, forever, hooks, keep_items_on_shelves
+from tests.sharded.clusters import NODES, check_instances
 from tests.support.waiting import until
 
 
@@ -74,3 +74,44 @@ async def test_a_call_does_not_wait_for_the_hooks_of_other_instances(system):
     waiting = [each.id for each in system.sharded.instances(limit=1_000) if not each.running]
     assert await system.get(Probe, waiting[0]).add(2) == 1
     assert len(details("stopped")) < 1_000
+
+
+async def test_a_node_that_starts_while_all_others_stop_gets_the_saved_states(start):
+    """https://github.com/dotnet/orleans/issues/5687"""
+
+    async def save_slowly(actor):
+        await asyncio.sleep(int(actor.entity_id) % 3)
+        await save(actor)
+
+    def read_all(system):
+        return asyncio.gather(*(system.get(Probe, str(n)).read.options(deadline_s=20)() for n in range(30)))
+
+    keep_items_on_shelves()
+    save = hooks["stopped"]
+    hooks["stopped"] = save_slowly
+    cluster = await start()
+    cluster.crash("node-3")
+    await asyncio.sleep(8)
+    await cluster.on("node-1", lambda system: activate(system, 30))
+    cluster.node("node-1").leave()
+    cluster.node("node-2").leave()
+    await asyncio.sleep(0.5)
+    cluster.start("node-3")
+    await asyncio.sleep(0.3)
+    assert await cluster.on("node-3", read_all) == 30 * [[1]]
+    check_instances(may_overlap=False)
+
+
+async def test_the_last_hooks_of_a_long_stop_can_call_an_actor_that_stopped_first():
+    async def report(actor):
+        if actor.entity_id != "sum":
+            await asyncio.sleep(1)
+            await actor.system.get(Probe, "sum").add(1)
+
+    hooks["stopped"] = report
+    # One shard at a time makes the stop as long as that of very many instances.
+    settings = SystemSettings(sharding=ShardingSettings(handoffs_max=1))
+    async with ActorSystem(shards=32, clock=LoopClock(), settings=settings) as system:
+        await system.get(Probe, "sum").read()
+        await activate(system, 100)
+    assert len(details("add", "sum")) == 100
