@@ -12,11 +12,13 @@ from tests.sharded.clusters import NODES, check_instances
 from tests.support.waiting import until
 
 
-def save_on_stop():
+def save_on_stop(slow_node=None):
     """Return the list that gets the result of each save: `None`, or its error."""
     ends = []
 
     async def save(actor):
+        if actor.system.node.name == slow_node:
+            await asyncio.sleep(1)
         ends.append("cancelled")
         place = len(ends) - 1
         ends[place] = await outcome(actor.system.get(Shelf, actor.entity_id).save(actor.items))
@@ -29,9 +31,9 @@ async def activate(system, count):
     await asyncio.gather(*(system.get(Probe, str(number)).add.begin(1) for number in range(count)))
 
 
-@pytest.mark.parametrize(("gap_s", "count"), [(0, 10), (0.002, 100), (0.02, 100)])
-async def test_all_nodes_stop_together(start, gap_s, count):
-    ends = save_on_stop()
+@pytest.mark.parametrize(("gap_s", "count"), [(0, 30), (0.02, 100)])
+async def test_a_slow_node_saves_although_the_others_have_stopped(start, gap_s, count):
+    ends = save_on_stop(slow_node="node-1")
     cluster = await start(shards=16)
     await cluster.on("node-1", lambda system: activate(system, count))
     processes = [cluster.node(node).process for node in NODES]
