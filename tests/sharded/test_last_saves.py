@@ -27,6 +27,11 @@ def save_on_stop(slow_node=None):
     return ends
 
 
+def stop(cluster, node):
+    """Unlike `Node.leave`, this starts no new process, which would take the shards."""
+    return asyncio.ensure_future(cluster.on(node, lambda system: system.stop()))
+
+
 async def activate(system, count):
     await asyncio.gather(*(system.get(Probe, str(number)).add.begin(1) for number in range(count)))
 
@@ -36,11 +41,11 @@ async def test_a_slow_node_saves_although_the_others_have_stopped(start, gap_s, 
     ends = save_on_stop(slow_node="node-1")
     cluster = await start(shards=16)
     await cluster.on("node-1", lambda system: activate(system, count))
-    processes = [cluster.node(node).process for node in NODES]
+    stops = []
     for node in NODES:
-        cluster.node(node).leave()
+        stops.append(stop(cluster, node))
         await asyncio.sleep(gap_s)
-    await until(lambda: not any(process.alive for process in processes), within_s=30)
+    await asyncio.gather(*stops)
     assert ends == count * [None]
 
 
@@ -95,12 +100,12 @@ async def test_a_node_that_starts_while_all_others_stop_gets_the_saved_states(st
     cluster.crash("node-3")
     await asyncio.sleep(8)
     await cluster.on("node-1", lambda system: activate(system, 30))
-    cluster.node("node-1").leave()
-    cluster.node("node-2").leave()
+    stops = [stop(cluster, "node-1"), stop(cluster, "node-2")]
     await asyncio.sleep(0.5)
     cluster.start("node-3")
     await asyncio.sleep(0.3)
     assert await cluster.on("node-3", read_all) == 30 * [[1]]
+    await asyncio.gather(*stops)
     check_instances(may_overlap=False)
 
 
