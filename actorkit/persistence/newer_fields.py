@@ -9,11 +9,14 @@ it is, and a command that changes it fails.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
+from msgspec import inspect
 
 from actorkit.errors import DeclarationError
+from actorkit.serialization.comparison import find_difference
 
 _split: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 _join: Final = msgspec.msgpack.Encoder().encode
@@ -29,11 +32,16 @@ class NewerFields(msgspec.Struct, frozen=True):
     understood: dict[str, bytes]
     """For those that the class has: the value as this release writes it, without the unknown parts."""
 
-    def added_to(self, payload: bytes, where: str) -> bytes:
+    def added_to(self, payload: bytes, where: str, decode: Callable[[bytes], Any]) -> bytes:
         """Return a new record with these fields put back. Raises ``DeclarationError`` if one of them has changed."""
         fields = _split(payload)
         for name, understood in self.understood.items():
-            if name not in fields or bytes(fields[name]) != understood:
+            is_same = name in fields and bytes(fields[name]) == understood
+            if not is_same:
+                # Each decoding may give a set another order.
+                unchanged = _join(fields | {name: msgspec.Raw(understood)})
+                is_same = find_difference(decode(payload), decode(unchanged)) is None
+            if not is_same:
                 raise DeclarationError(
                     f"A newer release has stored fields inside {where}.{name} that this release does not know, and "
                     "changing it here would lose them. Deploy the newer release on this node"
@@ -43,8 +51,13 @@ class NewerFields(msgspec.Struct, frozen=True):
         return _join(fields)
 
 
-def find_newer_fields(version: int, stored: bytes, rewritten: bytes, declared: frozenset[str]) -> NewerFields | None:
-    """Compare a stored state with what this release would write for it. ``declared`` has the class's stored names."""
+def find_newer_fields(
+    version: int, stored: bytes, rewritten: bytes, declared: Mapping[str, inspect.Type | None]
+) -> NewerFields | None:
+    """Compare a stored state with what this release would write for it.
+
+    ``declared`` has the class's stored names, each with its type if that describes this ``version``.
+    """
     if stored == rewritten:
         return None
     ours = _split(rewritten)
@@ -54,7 +67,7 @@ def find_newer_fields(version: int, stored: bytes, rewritten: bytes, declared: f
             # A declared field is missing if the class omits defaults.
             if name not in declared:
                 newer.stored[name] = bytes(raw)
-        elif _has_more(bytes(raw), bytes(ours[name])):
+        elif _has_more(bytes(raw), bytes(ours[name]), declared.get(name)):
             newer.stored[name] = bytes(raw)
             newer.understood[name] = bytes(ours[name])
     if not newer.stored:
@@ -62,15 +75,41 @@ def find_newer_fields(version: int, stored: bytes, rewritten: bytes, declared: f
     return newer
 
 
-def _has_more(stored: bytes, rewritten: bytes) -> bool:
-    """Return whether the stored value has a key or an element that the rewritten one lacks."""
+def _has_more(stored: bytes, rewritten: bytes, declared: inspect.Type | None) -> bool:
+    """Return whether the stored value has a field of a record that the rewritten one lacks."""
     if stored == rewritten:
         return False
     try:
-        return bool(_paths(stored) - _paths(rewritten))
+        # The class itself may drop elements, as a set does that was a list.
+        may_have_more = _may_have_unknown_fields(declared, msgspec.msgpack.decode(stored))
+        return may_have_more and bool(_paths(stored) - _paths(rewritten))
     except (msgspec.MsgspecError, TypeError):
         # A dict with records as keys cannot be decoded without its type.
         return len(stored) > len(rewritten)
+
+
+def _may_have_unknown_fields(declared: inspect.Type | None, value: Any) -> bool:
+    """Return False if the type surely declares every field of the records in a value that was decoded untyped."""
+    if not isinstance(value, dict | list):
+        return False
+    if isinstance(declared, inspect.Metadata):
+        return _may_have_unknown_fields(declared.type, value)
+    if isinstance(declared, inspect.UnionType):
+        types = [each for each in declared.types if not isinstance(each, inspect.NoneType)]
+        return any(_may_have_unknown_fields(each, value) for each in types)
+    if isinstance(declared, inspect.CollectionType) and isinstance(value, list):
+        return any(_may_have_unknown_fields(declared.item_type, each) for each in value)
+    if isinstance(declared, inspect.DictType) and isinstance(value, dict):
+        return any(_may_have_unknown_fields(declared.value_type, each) for each in value.values())
+    if isinstance(declared, inspect.StructType | inspect.DataclassType) and isinstance(value, dict):
+        fields = {each.encode_name: each.type for each in declared.fields}
+        tag = getattr(declared, "tag_field", None)
+        return any(
+            name not in fields or _may_have_unknown_fields(fields[name], each)
+            for name, each in value.items()
+            if name != tag
+        )
+    return True
 
 
 def _paths(data: bytes) -> Counter[tuple[Any, ...]]:

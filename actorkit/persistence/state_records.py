@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
@@ -28,6 +28,7 @@ from actorkit.persistence.stream_starts import DELETED, STATE_RECORD, EntityCode
 from actorkit.serialization import plain, zones
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.models import info_of
 from actorkit.serialization.schemas import Schema, schema_of
 from actorkit.serialization.values import find_alteration
 
@@ -75,7 +76,8 @@ class StateType(EntityType):
         self.record: type[Event] = EventMeta(cls.__name__, (Event,), {}, name=STATE_RECORD, version=version)
         super().__init__(cls, name, state, (), namespace)
         self.codec = _StateCodec(self.record, state, self.state_encoding)
-        self._stored_names = frozenset(state.__struct_encode_fields__)
+        info: Any = info_of(state)
+        self._field_types: dict[str, Any] = {each.encode_name: each.type for each in info.fields}
         try:
             self._defaults, _ = self.state_encoding.store(state(), state.__qualname__)
         except TypeError as error:
@@ -158,7 +160,9 @@ class StateType(EntityType):
         if self.record.event_downcaster is not None and (newer is None or newer.version != version):
             version, payload = self._lowered(entity.state, payload)
         if newer is not None:
-            payload = newer.added_to(payload, self.state.__qualname__)
+            payload = newer.added_to(
+                payload, self.state.__qualname__, partial(self.codec.decode, STATE_RECORD, version)
+            )
         decision.count(len(payload))
         deletes = bool(events) and DELETED in events
         events.append(NewEvent(STATE_RECORD, version, payload))
@@ -248,7 +252,9 @@ class StateType(EntityType):
         if record.type != STATE_RECORD:
             return None
         rewritten = self.state_encoding.encode(state)
+        declared = self._field_types
         if record.version != self.record.event_version:
+            declared = dict.fromkeys(declared)
             downcaster = self.record.event_downcaster
             if downcaster is None or downcaster[0] != record.version:
                 # The upcasters have decided which fields remain.
@@ -258,7 +264,7 @@ class StateType(EntityType):
             except DeclarationError:
                 # A command that stores this state reports the error.
                 return None
-        return find_newer_fields(record.version, bytes(record.payload), rewritten, self._stored_names)
+        return find_newer_fields(record.version, bytes(record.payload), rewritten, declared)
 
 
 def _renew_instance(entity: Any) -> None:
