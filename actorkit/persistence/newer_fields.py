@@ -90,18 +90,20 @@ def _has_more(stored: bytes, rewritten: bytes, declared: inspect.Type | None) ->
 
 def _may_have_unknown_fields(declared: inspect.Type | None, value: Any) -> bool:
     """Return False if the type surely declares every field of the records in a value that was decoded untyped."""
-    if not isinstance(value, dict | list):
+    is_map = value.__class__ is dict
+    is_array = value.__class__ is list
+    if not (is_map or is_array):
         return False
     if isinstance(declared, inspect.Metadata):
         return _may_have_unknown_fields(declared.type, value)
     if isinstance(declared, inspect.UnionType):
         types = [each for each in declared.types if not isinstance(each, inspect.NoneType)]
         return any(_may_have_unknown_fields(each, value) for each in types)
-    if isinstance(declared, inspect.CollectionType) and isinstance(value, list):
+    if isinstance(declared, inspect.CollectionType) and is_array:
         return any(_may_have_unknown_fields(declared.item_type, each) for each in value)
-    if isinstance(declared, inspect.DictType) and isinstance(value, dict):
+    if isinstance(declared, inspect.DictType) and is_map:
         return any(_may_have_unknown_fields(declared.value_type, each) for each in value.values())
-    if isinstance(declared, inspect.StructType | inspect.DataclassType) and isinstance(value, dict):
+    if isinstance(declared, inspect.StructType | inspect.DataclassType) and is_map:
         fields = {each.encode_name: each.type for each in declared.fields}
         tag = getattr(declared, "tag_field", None)
         return any(
