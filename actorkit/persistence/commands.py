@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from actorkit.call_context import capture
@@ -155,8 +155,13 @@ class HandlerDeclaration(Generic[A, P, R]):
                 f"{owner.__name__}.{name} is an alias of a {self.kind.name} with another name. Define it as a method "
                 "of its own."
             )
-        if inspect.iscoroutinefunction(self.function) and not getattr(owner, "__may_await__", False):
-            self.function = as_plain_handler(self.kind.name, self.function)
+
+    @cached_property
+    def entity_function(self) -> Callable[..., Any]:
+        """The function as an entity calls it. Only the handlers of a ``ShardedActor`` may wait."""
+        if inspect.iscoroutinefunction(self.function):
+            return as_plain_handler(self.kind.name, self.function)
+        return self.function
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> HandlerDeclaration[A, P, R]: ...
@@ -171,12 +176,23 @@ class HandlerDeclaration(Generic[A, P, R]):
         return method
 
 
+class _Declares(Protocol):
+    """The decorator that ``@command(name=...)`` and ``@query(name=...)`` return."""
+
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]
+    ) -> HandlerDeclaration[A, P, R]: ...
+    @overload
+    def __call__(self, function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
+
+
 @overload
 def command(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> HandlerDeclaration[A, P, R]: ...
 @overload
 def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
 @overload
-def command(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
+def command(*, name: str) -> _Declares: ...
 def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     """Declare an entity method as a command.
 
@@ -193,7 +209,7 @@ def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
             give its old name here, so that pending messages, reminders, idempotency keys and workflow steps stay valid.
 
     Raises:
-        DeclarationError: The method is ``async``, or its signature cannot be serialized.
+        DeclarationError: The method is an ``async`` generator, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], COMMAND, name=name)
     return declare if function is _OMITTED else declare(function)
@@ -204,7 +220,7 @@ def query(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> Hand
 @overload
 def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
 @overload
-def query(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
+def query(*, name: str) -> _Declares: ...
 def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     """Declare an entity method as a query, which reads the state and is never stale.
 
@@ -216,7 +232,7 @@ def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
         name: The name under which calls are sent and recorded, as for ``command``.
 
     Raises:
-        DeclarationError: The method is ``async``, or its signature cannot be serialized.
+        DeclarationError: The method is an ``async`` generator, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], QUERY, name=name)
     return declare if function is _OMITTED else declare(function)

@@ -89,10 +89,10 @@ class EntityType:
                     signature = copy(parent.handlers[method].signature)
                     signature.where = f"{cls.__qualname__}.{method}"
                 else:
-                    signature = Signature(cls.__qualname__, member.function, namespace)
+                    signature = Signature(cls.__qualname__, member.entity_function, namespace)
                 # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
                 signature.name = member.stored_name
-                invoke = self.around(signature.taking_copies(member.function), writes=member.kind.writes)
+                invoke = self.around(signature.taking_copies(member.entity_function), writes=member.kind.writes)
                 handler = Handler(
                     member.kind,
                     signature,
@@ -104,7 +104,7 @@ class EntityType:
                     is_of_run=cls.__is_run__,
                 )
                 self.handlers[method] = handler
-                self.functions[handler.name] = member.function
+                self.functions[handler.name] = member.entity_function
                 other = self.by_stored_name.setdefault(handler.name, handler)
                 if other is not handler:
                     raise DeclarationError(

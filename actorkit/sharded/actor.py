@@ -55,7 +55,6 @@ class ShardedActor:
     """
 
     __sharded_type__: ClassVar[ShardedType | None] = None
-    __may_await__: ClassVar[bool] = True
     __not_an_entity__: ClassVar[str] = (
         "is a ShardedActor, which stores nothing. It has no events, cannot receive messages or reminders, and cannot "
         "be awaited by a workflow function. Call a subclass of ShardedActor through system.get(...): from a @step, a "

@@ -45,9 +45,6 @@ class ShardedType:
                 )
 
     def _add(self, method: str, member: HandlerDeclaration[Any, ..., Any], namespace: Mapping[str, Any]) -> None:
-        is_async = inspect.iscoroutinefunction(member.function)
-        if not is_async and inspect.iscoroutinefunction(inspect.unwrap(member.function)):
-            self._check_owner(method)
         signature = Signature(self.cls.__qualname__, member.function, namespace)
         signature.name = member.stored_name
         kind = SHARDED_QUERY
@@ -64,17 +61,8 @@ class ShardedType:
                 f"another name, as in @{member.kind.name}(name='{handler.name}_v2')."
             )
         self.handlers[method] = handler
-        if not is_async:
+        if not inspect.iscoroutinefunction(member.function):
             self.plain.add(handler)
-
-    def _check_owner(self, method: str) -> None:
-        """Refuse an ``async`` handler from another kind of class, where it was wrapped so that it cannot wait."""
-        owner = next(base for base in self.cls.__mro__ if method in vars(base))
-        if not hasattr(owner, "__may_await__"):
-            raise DeclarationError(
-                f"{self.cls.__qualname__} inherits the async handler {method} from {owner.__qualname__}, which is not "
-                f"a ShardedActor. Derive {owner.__qualname__} from ShardedActor."
-            )
 
 
 def sharded_type_of(cls: object) -> ShardedType | None:

@@ -1,6 +1,5 @@
 """What a sharded actor cannot do is refused, with an error that says so."""
 
-import warnings
 from datetime import timedelta
 
 import pytest
@@ -160,15 +159,3 @@ def started(self) -> None: ...
 def test_a_wrong_declaration(members, options, named):
     with pytest.raises(DeclarationError, match=named):
         type("Wrong", (ShardedActor,), members, **options)
-
-
-def test_an_async_handler_from_a_class_that_may_not_await():
-    with warnings.catch_warnings(action="ignore"):
-
-        class Mixin:
-            @command
-            async def wait(self) -> None: ...
-
-    with pytest.raises(DeclarationError, match="Derive"):
-
-        class Mixed(Mixin, ShardedActor): ...

@@ -24,6 +24,10 @@ class Device(ShardedActor, idle=timedelta(minutes=5)):
     async def send(self, frame: bytes) -> int:
         return len(frame)
 
+    @command(name="push")
+    async def renamed(self) -> int:
+        return 1
+
     @query
     def name(self) -> str:
         return self.entity_id
@@ -32,5 +36,6 @@ class Device(ShardedActor, idle=timedelta(minutes=5)):
 async def calls(client: Client) -> None:
     system = ActorSystem(entities=[Device])
     assert_type(await system.get(Device, "d17").send(b""), int)
+    assert_type(await system.get(Device, "d17").renamed(), int)
     assert_type(client(client.get(Device, "d17").name()), str)
     await system.get(Device, "d17").send("text")  # error
