@@ -2,7 +2,13 @@
 
 from datetime import timedelta
 
+import msgspec
+
 from actorkit import Event, PersistentActor, Rejected, State, StateActor, applies, command, field, published, query
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.testing.systems import ALONE
+
+HOUR_OF_KEYS = msgspec.structs.replace(ALONE, persistence=PersistenceSettings(keys_window_s=3600))
 
 
 class Count(State):
@@ -95,3 +101,8 @@ async def versions(store, id, type="state.counter"):
 async def restarted(actor_system, system, *entities, **options):
     await system.stop()
     return await actor_system(*entities, journal=system.store, **options)
+
+
+async def trimmed(system, id):
+    await system.retention.sweep()
+    return len(await versions(system.store, id)) == 1

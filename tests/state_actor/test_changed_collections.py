@@ -4,7 +4,7 @@ import pytest
 
 from actorkit import HandlerFailed
 from actorkit.testing import Release
-from tests.state_actor.test_releases import NAME, PROGRAM, Site
+from tests.state_actor.site import NAME, PROGRAM, Site
 
 LIST = "items: list[int] = field(default_factory=list)"
 TAGS = "tags: set[int] = field(default_factory=set)"

@@ -28,6 +28,10 @@ class Session(StateActor[Login], name="state.session"):
         self.delete()
 
 
+def failing(system):
+    return system.get(Counter, "z").add(-1)
+
+
 @pytest.mark.parametrize("earlier", ["nothing", "deletion", "deletion and restart", "deletion and abort"])
 async def test_a_generated_default_that_a_command_has_seen_is_durable(actor_system, earlier):
     system = await actor_system(Session, Counter)
@@ -47,10 +51,6 @@ async def test_a_generated_default_that_a_command_has_seen_is_durable(actor_syst
     system = await restarted(actor_system, system, Session)
     assert await system.get(Session, "a").open() == token
     assert await versions(system.store, "a", "state.session") == stored
-
-
-def failing(system):
-    return system.get(Counter, "z").add(-1)
 
 
 def test_given_runs_a_command_that_changes_nothing():

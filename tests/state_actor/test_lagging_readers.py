@@ -7,13 +7,21 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem, Deleted, writes
 from actorkit.errors import DeclarationError
-from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, on, projector
+from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on, projector
 from actorkit.projection.reading import ShardReader
-from tests.state_actor.kit import Counter, Ledger
-from tests.state_actor.test_tables import Totals, trimmed
+from tests.state_actor.kit import Count, Counter, Ledger, trimmed
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
+
+
+class Totals(Table, name="state_latest"):
+    id: str = key()
+    total: int = 0
+
+    @on(Count)
+    def stored(self, state: Count) -> None:
+        self.total = state.total
 
 
 @pytest.mark.parametrize("has_token", [False, True])
@@ -46,7 +54,7 @@ async def test_a_wait_for_a_table_does_not_end_at_a_removed_state(tmp_path, monk
             async def read():
                 await projections.caught_up(Totals, written.token if has_token else None, deadline_s=60)
                 async with projections.engine.connect() as db:
-                    return (await db.execute(sa.text("SELECT * FROM state_totals"))).all()
+                    return (await db.execute(sa.text("SELECT * FROM state_latest"))).all()
 
             waiting = asyncio.create_task(read(), name="waiting")
             await has_heads.wait()

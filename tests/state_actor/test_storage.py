@@ -2,19 +2,14 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from actorkit import HandlerFailed, OutcomeUnknown, Rejected, atomically
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.faulty_journal import FaultyJournal
-from actorkit.testing.systems import ALONE
 from tests.retention.kit import faults_of, size_of
-from tests.state_actor.kit import Count, Counter, restarted, versions
-
-HOUR_OF_KEYS = msgspec.structs.replace(ALONE, persistence=PersistenceSettings(keys_window_s=3600))
+from tests.state_actor.kit import HOUR_OF_KEYS, Count, Counter, restarted, versions
 
 
 async def test_storage_stays_level_without_any_setting(actor_system):

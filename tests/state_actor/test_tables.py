@@ -10,7 +10,7 @@ from actorkit import ActorSystem, Deleted
 from actorkit.errors import DeclarationError
 from actorkit.projection import AtLeastOnce, Projections, Table, child_key, key, on
 from actorkit.projection.verifying import verify_table
-from tests.state_actor.kit import Count, Counter, versions
+from tests.state_actor.kit import Count, Counter, trimmed
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -43,11 +43,6 @@ async def rows(projections, table):
     await projections.caught_up(table)
     async with projections.engine.connect() as db:
         return sorted(map(tuple, await db.execute(sa.text(f"SELECT * FROM {table.table_name}"))))
-
-
-async def trimmed(system, id):
-    await system.retention.sweep()
-    return len(await versions(system.store, id)) == 1
 
 
 @pytest.mark.asyncio

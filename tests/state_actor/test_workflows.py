@@ -7,8 +7,7 @@ import pytest
 
 from actorkit import HoldRun, Rejected, Run, step, workflow
 from actorkit.retention.latest_states import StateSweeper
-from tests.state_actor.kit import Counter, Ledger, restarted, versions
-from tests.state_actor.test_storage import HOUR_OF_KEYS
+from tests.state_actor.kit import HOUR_OF_KEYS, Counter, Ledger, restarted, versions
 
 plan = {}
 
