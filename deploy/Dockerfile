@@ -1,7 +1,7 @@
 # docker build -t capacity-service -f deploy/Dockerfile .
 #
-# It runs the capacity service. For your own application, put its files into deploy/app, and change only the command:
-# here, in compose.yaml or in kubernetes.yaml.
+# It runs the capacity service. For your own application, put its files into deploy/app, and change only the command
+# in compose.yaml or kubernetes.yaml.
 FROM python:3.12-slim
 
 WORKDIR /src
@@ -23,6 +23,5 @@ USER 10001
 ENV ACTORKIT_HTTP=0.0.0.0:8080
 EXPOSE 8080 9180
 # The process gets signals itself: SIGTERM makes it leave the cluster.
-ENTRYPOINT ["actorkit"]
-# For your own application: ["node", "--config", "actorkit.toml"]
-CMD ["demo", "node"]
+ENTRYPOINT ["actorkit", "demo"]
+CMD ["node"]

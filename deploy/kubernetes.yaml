@@ -98,6 +98,7 @@ spec:
       containers:
         - name: node
           image: registry.example.com/capacity-service:1
+          command: ["actorkit"]
           # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
           args: ["demo", "node"]
           env:

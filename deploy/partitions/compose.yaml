@@ -38,6 +38,7 @@ x-node: &node
   image: capacity-service
   # The service "setup" builds it.
   pull_policy: never
+  entrypoint: ["actorkit"]
   # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
   command: ["demo", "node"]
   environment: &environment

@@ -28,6 +28,7 @@ IMAGE_VARIABLES = dict(re.findall(r"^ENV (\w+)=(.*)$", DOCKERFILE, re.MULTILINE)
 
 @dataclass
 class Container:
+    entry_point: list[str]
     command: list[str]
     variables: dict[str, str]
     probes: list[list[str]]
@@ -41,7 +42,8 @@ def own_command(file):
 
 def in_compose():
     service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["n1"]
-    return Container(service["command"], service["environment"], [service["healthcheck"]["test"][1:]])
+    probes = [service["healthcheck"]["test"][1:]]
+    return Container(service["entrypoint"], service["command"], service["environment"], probes)
 
 
 def in_kubernetes():
@@ -54,7 +56,8 @@ def in_kubernetes():
         request = container[name]["httpGet"]
         url = f"http://127.0.0.1:{ports[request['port']]}{request['path']}"
         probes.append(["python", "-c", f"import urllib.request; urllib.request.urlopen({url!r})"])
-    return Container(container["args"], {each["name"]: each.get("value") for each in container["env"]}, probes)
+    variables = {each["name"]: each.get("value") for each in container["env"]}
+    return Container(container["command"], container["args"], variables, probes)
 
 
 PLATFORMS = {"compose.yaml": in_compose, "kubernetes.yaml": in_kubernetes}
@@ -62,9 +65,14 @@ PLATFORMS = {"compose.yaml": in_compose, "kubernetes.yaml": in_kubernetes}
 
 def test_all_files_name_the_same_commands():
     default = json.loads(re.search(r"^CMD (.*)$", DOCKERFILE, re.MULTILINE)[1])
-    assert in_compose().command == in_kubernetes().command == default
-    for file in (*PLATFORMS, "partitions/compose.yaml"):
-        assert own_command(file) == own_command("Dockerfile")
+    for container in (in_compose(), in_kubernetes()):
+        assert [*container.entry_point, *container.command] == [*ENTRYPOINT, *default]
+    for file in ("kubernetes.yaml", "partitions/compose.yaml"):
+        assert own_command(file) == own_command("compose.yaml")
+
+
+def test_the_image_takes_the_arguments_of_existing_manifests():
+    assert ENTRYPOINT == ["actorkit", "demo"]
 
 
 @pytest.mark.parametrize("file", ["Dockerfile", "workers/Dockerfile"])
@@ -114,7 +122,7 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
     env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
     log = tmp_path / "log"
     with log.open("w") as output:
-        node = subprocess.Popen([*ENTRYPOINT, *command], cwd=app, env=env, stdout=output, stderr=output)
+        node = subprocess.Popen([*container.entry_point, *command], cwd=app, env=env, stdout=output, stderr=output)
     ready = here("http://127.0.0.1:9180/health/ready")
 
     def is_ready():
