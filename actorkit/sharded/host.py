@@ -314,10 +314,12 @@ class ShardedHost:
 
     def counts(self) -> dict[str, Counts]:
         """Return the numbers of each class that this node knows, by its name."""
-        counts = {name: Counts() for name in self._registry.types}
-        for name, each in self._counts.items():
+        # Prometheus may ask from another thread, so each table is copied first. A cell's class is in the later copies.
+        cells = list(self._cells.values())
+        counts = {name: Counts() for name in list(self._registry.types)}
+        for name, each in list(self._counts.items()):
             counts[name] = replace(each, stops=dict(each.stops))
-        for cell in self._cells.values():
+        for cell in cells:
             if cell.mailbox or cell.passing:
                 counts[cell.pid.type].waiting += len(cell.waiting_calls())
         return counts
