@@ -48,6 +48,7 @@ class CheckpointWriter:
         skipped: Callable[[], Collection[PersistenceId]],
         strain: Strain,
         clock: Clock,
+        position_s: float,
     ) -> None:
         self._store = store
         self._rows = rows
@@ -57,6 +58,7 @@ class CheckpointWriter:
         self._skipped = skipped
         self._strain = strain
         self._clock = clock
+        self._position_s = position_s
         self._distrusted: set[str] | None = None
         self._trusted: tuple[str, ...] = ()
         """The key prefixes of the views to store."""
@@ -72,6 +74,9 @@ class CheckpointWriter:
             await asyncio.sleep(_INTERVAL_S)
             # A stray value can outlive this node on its peers, until the journal is large enough.
             if not self._rows.are_worthwhile(self._records()) and not self._views.strayed():
+                # The known size changes only with the positions. In tests on virtual time, that is once a day.
+                if self._position_s > _INTERVAL_S:
+                    await asyncio.sleep(self._position_s - _INTERVAL_S)
                 continue
             with self._rows.tolerating_errors():
                 await self._record_distrust()

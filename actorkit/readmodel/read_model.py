@@ -207,6 +207,7 @@ class ReadModel:
             skipped=self._missing.skipped,
             strain=self._strain,
             clock=self._clock,
+            position_s=self._settings.position_s,
         )
         if not self._types:
             return
