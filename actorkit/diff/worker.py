@@ -35,6 +35,7 @@ from actorkit.serialization import models
 from actorkit.serialization.call_schemas import value_schema
 from actorkit.serialization.model_types import name_of
 from actorkit.serialization.schemas import schema_of
+from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.interfaces import interface_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
@@ -182,7 +183,8 @@ class _Worker:
             )
         except EventMismatch as mismatch:
             found.problems.extend(what for what, _ in mismatch.problems)
-        return msgspec.structs.replace(found, interface=interface_of(self._types.values()))
+        interface = interface_of([*self._types.values(), *sharded_types((), declared)])
+        return msgspec.structs.replace(found, interface=interface)
 
     async def fold(self, request: Fold) -> list[list[Folded]]:
         entity_type = self._types[request.type]

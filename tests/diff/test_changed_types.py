@@ -64,6 +64,30 @@ def test_a_renamed_field_is_a_finding_in_calls_and_views_but_not_in_a_state(tmp_
     assert "New replies of Cart.total lack Total.amount" in str(report["notes"])
 
 
+SHARDED = """
+import msgspec
+from actorkit import ShardedActor
+
+class Ack(msgspec.Struct):
+    frames: int = 0
+
+class Device(ShardedActor):
+    @command
+    async def send(self) -> Ack: ...
+"""
+
+
+def test_a_renamed_field_in_the_reply_of_a_sharded_actor_is_a_finding(tmp_path):
+    repository = Repository(tmp_path, f"sqlite:///{tmp_path}/shop.db")
+    repository.reset(SHOP + SHARDED)
+    repository.git("commit", "-qam", "second")
+    status, report = repository.diff(domain=SHOP + SHARDED.replace("frames", "count"))
+    assert status == 1
+    (problem,) = report["problems"]
+    assert "Device.send" in problem
+    assert "Ack.frames" in problem
+
+
 def test_an_added_field_hides_neither_other_fields_nor_the_keys_of_a_dict():
     def schema(*names):
         line = msgspec.defstruct("Line", [(name, int) for name in names])
