@@ -226,7 +226,7 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
 class _UnstoredReply(Encoding):
     """A reply encoding for timers that stores nothing, but lets ``given(...)`` tests see the handler's reply."""
 
-    def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
+    def store(self, value: Any, name: str = "", limit_depth: bool = True, encoded: bytes = b"") -> tuple[bytes, Any]:
         return b"", value
 
 

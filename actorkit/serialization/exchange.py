@@ -190,7 +190,8 @@ class ExchangedEncoding(Encoding):
     def _exchange(self) -> Exchange:
         return Exchange(self._declared)
 
-    def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
+    def store(self, value: Any, name: str = "", limit_depth: bool = True, encoded: bytes = b"") -> tuple[bytes, Any]:
+        # `encoded` has the marks already, so the plain encoding cannot use it.
         data, copy = self._plain.store(value, name, limit_depth)
         if self._exchange.has_events or self._exchange.omitted:
             data = self._exchange.with_omissions(self._exchange.marked(data))
