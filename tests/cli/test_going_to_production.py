@@ -186,13 +186,13 @@ def deploy_under_load(site):
 
 
 def retried(request):
-    """Retry as the page tells clients to. On a busy machine, a call can miss its deadline."""
+    """Retry as the page tells clients to. On a busy machine, a call can be refused or miss its deadline."""
     for _ in range(5):
         try:
             return request()
         except HTTPError as error:
             error.close()
-            if error.code not in (502, 503, 504):
+            if error.code not in (429, 502, 503, 504):
                 raise
             print(f"retrying after status {error.code}")
     return request()
