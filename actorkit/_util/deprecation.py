@@ -26,7 +26,7 @@ R = TypeVar("R")
 NOT_PASSED: Final[Any] = object()
 """The default of a deprecated parameter, so that passing ``None`` warns too."""
 
-_NOT_THE_USER: Final = ("actorkit", "importlib", "typing")
+_NOT_THE_USER: Final = ("actorkit", "functools", "importlib", "typing")
 _GUIDE: Final = "docs/how-to/upgrade-actorkit.md"
 
 
