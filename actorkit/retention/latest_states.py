@@ -15,6 +15,7 @@ from math import inf
 from typing import Any, Final
 
 from actorkit.cluster.cluster import Cluster
+from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.removal import PendingOrigin, Removal
@@ -126,11 +127,15 @@ class StateSweeper(Sweeper):
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         until_us = self._until_us()
-        shards = {shard.number for shard in self._region.served_shards if shard.direct}
+        partitions = partition_count(self._services.store)
+        served = [shard.number for shard in self._region.served_shards if shard.direct]
+        shards = {number for number in served if number % partitions == self._partition}
         if not shards <= self._shards or until_us < self._listed.time_us:
             self._listed = _BEGINNING
             self._expired = _BEGINNING
         self._shards = shards
+        if not shards:
+            return
         if self._services.loop.time() >= self._relist_s:
             self._relist_s = self._services.loop.time() + self._idle_s()
             self._expired = _BEGINNING

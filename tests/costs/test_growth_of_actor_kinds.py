@@ -7,7 +7,9 @@ from datetime import timedelta
 import pytest
 
 from actorkit import ShardedActor, State, StateActor, command, query
+from actorkit.ids import shard_of
 from actorkit.testing import ActorSystems
+from actorkit.testing.simulation.store import StoreConnection
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes
 from tests.costs.growth import assert_no_growth
 
@@ -114,3 +116,27 @@ async def many_links(systems, instances):
 def test_a_sharded_actor_costs_the_same_among_many():
     small, large = at_two_sizes(many_links, 100)
     assert_no_growth(small, large, *small)
+
+
+async def test_a_node_looks_for_no_states_in_a_partition_in_which_it_has_no_shard(simulated_cluster, monkeypatch):
+    cluster = await simulated_cluster(Meter, nodes=2, partitions=2, shards=2)
+    await asyncio.sleep(3)
+    listings = Counter()
+    forward = StoreConnection._forward
+
+    def counted(self, method, /, *args, **options):
+        if method == "read_origins":
+            listings[self] += 1
+        return forward(self, method, *args, **options)
+
+    monkeypatch.setattr(StoreConnection, "_forward", counted)
+    (owner,) = [node.system for node in cluster.world.nodes if node.system.region.shards[1].epoch]
+    id = next(id for id in "abcdefgh" if shard_of(f"growth-meter/{id}", 2) == 1)
+    for _ in range(20):
+        await owner.get(Meter, id).add()
+        await asyncio.sleep(1)
+    other, own = [each.store for each in owner.region.services.store.partitions.all]
+    assert listings[own] > 0
+    assert listings[other] == 0
+    await asyncio.sleep(150)
+    assert len(await owner.store.read_stream(f"growth-meter/{id}", after=0, limit=100)) == 1
