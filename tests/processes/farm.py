@@ -20,16 +20,6 @@ from tests.support.waiting import PATIENCE_S, until
 
 SHARDS = 4
 _COMMAND = "from actorkit.cli.main import main; main()"
-_SET_LEASE = """
-from actorkit import ActorSystem, SystemSettings
-from actorkit.cluster.settings import ClusterSettings
-from actorkit.workflow.settings import WorkflowSettings
-
-ActorSystem.__init__.__kwdefaults__["settings"] = SystemSettings(
-    cluster=ClusterSettings(lease_s={0}, patience_s={0}), workflows=WorkflowSettings(interruptions_max={1})
-)
-"""
-"""``actorkit node`` has no options for settings."""
 
 
 class Start(NamedTuple):
@@ -43,7 +33,11 @@ class Start(NamedTuple):
 class Farm:
     def __init__(self, directory, url, *, lease_s, interruptions_max=100, places=None):
         self.directory, self.url, self.processes = directory, url, {}
-        self._node = _SET_LEASE.format(lease_s, interruptions_max) + _COMMAND
+        self._node_settings = {
+            "ACTORKIT_CLUSTER__LEASE_S": str(lease_s),
+            "ACTORKIT_CLUSTER__PATIENCE_S": str(lease_s),
+            "ACTORKIT_WORKFLOWS__INTERRUPTIONS_MAX": str(interruptions_max),
+        }
         self._places = places or {}
         (directory / "starts").touch()
 
@@ -68,13 +62,14 @@ class Farm:
                 print(f"---- {log.name}\n{log.read_text()[-4000:]}")
 
     def launch(self, name, *options):
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("ACTORKIT_")}
         if name.startswith("w"):
             command = [_COMMAND, "worker", "--serve=farm=2", "--grace-s=600"]
         else:
-            command = [self._node, "node", f"--shards={SHARDS}"]
+            command = [_COMMAND, "node", f"--shards={SHARDS}"]
+            environment |= self._node_settings
         if place := self._places.get(name):
             command += ["--listen", place.remoting, *place.arguments]
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("ACTORKIT_")}
         environment |= {"PYTHONPATH": str(PROJECT), "ACTORKIT_NAME": name, "ACTORKIT_JOURNAL": self.url}
         # As on a new machine: on PostgreSQL, the others must wait for the lease of a killed process.
         environment["ACTORKIT_LOCK_DIRECTORY"] = tempfile.mkdtemp(prefix="locks-", dir=self.directory)
