@@ -59,7 +59,7 @@ EVERYWHERE = {
     "Replicator._rounds",
     "RunHost._execute_active_runs",
     "WebSocketLink.run",
-    "_Sweeper.run",
+    "Sweeper.run",
 }
 EXPECTED = {
     "sqlite": EVERYWHERE,

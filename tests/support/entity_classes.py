@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from actorkit import PersistentActor, ShardedActor
+from actorkit import PersistentActor, ShardedActor, StateActor
 from actorkit._util import program
 
 _PROJECT = Path(__file__).parents[2]
@@ -37,6 +37,7 @@ def classes_of(test_file: Path) -> Iterator[None]:
         _collect_leftovers()
     kept, unused = _living(), _unused_modules(test_file)
     hidden = {number for number, module in _known.items() if module in unused}
+    hidden |= {id(cls) for cls in kept if _is_unused_example(cls, test_file)}
 
     def visible(base: type[Any]) -> list[type[Any]]:
         return [each for each in original(base) if id(each) not in hidden]
@@ -48,6 +49,13 @@ def classes_of(test_file: Path) -> Iterator[None]:
     finally:
         program.entity_classes = original
         kept.clear()
+
+
+def _is_unused_example(cls: type[Any], test_file: Path) -> bool:
+    """A node looks for the replaced states of every ``StateActor`` that it sees, and some tests count such reads."""
+    if not cls.__module__.startswith(("examples.", "bench.")) or not issubclass(cls, StateActor):
+        return False
+    return cls.__module__.rpartition(".")[0] not in test_file.read_text()
 
 
 def _living() -> list[type[Any]]:
