@@ -19,7 +19,9 @@ pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"```nginx\n(.*?)```", re.DOTALL)
-MANUAL = [block for page in sorted(DOCS.rglob("*.md")) for block in BLOCK.findall(page.read_text())]
+BLOCKS = [block for page in sorted(DOCS.rglob("*.md")) for block in BLOCK.findall(page.read_text())]
+MANUAL = [block for block in BLOCKS if ":9180" in block]
+"""The proxies for the operations port. tests/cli/test_going_to_production.py runs the one for an API."""
 BARE = "location / { proxy_pass http://127.0.0.1:9180; %s }"
 CARELESS = [
     BARE % "",
