@@ -514,7 +514,7 @@ class Cell:
         turn = self.turn
         assert self.task is not None
         if self.task.done():
-            # Somebody else has cancelled the task before its first step.
+            # Other code has cancelled the task before its first step.
             self._abandon()
         elif turn is None:
             pass

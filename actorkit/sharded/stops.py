@@ -23,7 +23,7 @@ _CALL_COUNTS_S: Final = 2.0
 
 
 class Stopper(Protocol):
-    """The part of a ``Cell`` that is told when its hook may begin."""
+    """The part of a ``Cell`` that is woken when its hook may begin."""
 
     def wake(self) -> None: ...
 
