@@ -5,6 +5,9 @@ alone would let all of it go first, and refuse calls instead.
 
 The measure is the time that calls take. It shows a busy loop, busy peers and a busy database alike. Work that gives way
 takes at most four times as long, so it also ends if calls are slow for another reason.
+
+It almost stops while new work waits in a long backlog, because calls will fail unless that backlog shrinks. Once calls
+are refused, it goes on: it may be the start of the node that the cluster needs.
 """
 
 from __future__ import annotations
@@ -21,6 +24,9 @@ _CALM_S: Final = 0.05
 _STRAINED_S: Final = 0.5
 """Load shedding begins to limit calls when half of them take a little longer than this."""
 _FADES_IN_S: Final = 3.0
+_BACKLOG_LEVEL: Final = 2.0
+_BACKLOG_S: Final = 1.0
+"""How long a report of a backlog, or of refusals, counts."""
 _PAUSE_PER_WORK: Final = 3.0
 _PAUSE_MAX_S: Final = 5.0
 
@@ -31,20 +37,35 @@ def pause_at(level: float, worked_s: float) -> float:
 
 
 class Strain:
-    """A level from 0 to 1. It rises with each report of slow calls, and fades by itself."""
+    """A level from 0 to 1, which rises with each report of slow calls and fades by itself. A backlog makes it 2."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._own_until_s = -inf
         self._peers_until_s = -inf
+        self._own_backlog_until_s = -inf
+        self._peers_backlog_until_s = -inf
+        self._refuses_until_s = -inf
 
     def note_calls(self, median_s: float) -> None:
         """Record how long this node's recent calls have taken."""
         level = (median_s - _CALM_S) / (_STRAINED_S - _CALM_S)
         self._own_until_s = max(self._own_until_s, self._fades_at_s(level))
 
+    def note_backlog(self, wait_s: float) -> None:
+        """Record how long new work waits on this node. Pass ``inf`` while the node refuses work instead."""
+        self.note_calls(wait_s)
+        now_s = self._now_s()
+        if wait_s == inf:
+            self._refuses_until_s = now_s + _BACKLOG_S
+            self._own_backlog_until_s = -inf
+        elif wait_s >= _STRAINED_S and now_s >= self._refuses_until_s:
+            self._own_backlog_until_s = now_s + _BACKLOG_S
+
     def note_peer(self, own_level: float) -> None:
         """Record the ``own_level`` of another node."""
+        if own_level >= _BACKLOG_LEVEL:
+            self._peers_backlog_until_s = self._now_s() + _BACKLOG_S
         self._peers_until_s = max(self._peers_until_s, self._fades_at_s(own_level))
 
     def _fades_at_s(self, level: float) -> float:
@@ -52,12 +73,18 @@ class Strain:
 
     @property
     def own_level(self) -> float:
-        return max(self._own_until_s - self._now_s(), 0.0) / _FADES_IN_S
+        now_s = self._now_s()
+        if now_s < self._own_backlog_until_s:
+            return _BACKLOG_LEVEL
+        return max(self._own_until_s - now_s, 0.0) / _FADES_IN_S
 
     @property
     def level(self) -> float:
         """The level of the most strained node."""
-        return max(self.own_level, (self._peers_until_s - self._now_s()) / _FADES_IN_S)
+        now_s = self._now_s()
+        if now_s < self._peers_backlog_until_s:
+            return _BACKLOG_LEVEL
+        return max(self.own_level, (self._peers_until_s - now_s) / _FADES_IN_S)
 
     def pause_s(self, worked_s: float) -> float:
         """Return the pause after a piece of work that has lasted ``worked_s``."""

@@ -101,6 +101,7 @@ class ShardedHost:
             served=lambda _: self._fences.renew(),
             registered=self._registry.check_entity,
             may_hand_off=self._may_hand_off,
+            waits_for_hand_off=lambda: bool(self._moves.pauses),
         )
         cluster.subscribe(self._heartbeat_answered)
         cluster.subscribe(self._keep_entities_served)

@@ -168,6 +168,8 @@ class Region:
         self._on_evicted: list[Callable[[Shard], None]] = []
         self._on_registered: list[Callable[[EntityType], None]] = []
         self._hand_off_checks: list[Callable[[int], bool]] = []
+        self._haste_checks: list[Callable[[], bool]] = []
+        self._strain = strain
         router = router_of(store)
         self._waited_for = None if router is None else partial(_waited_for, router.partitions)
         self._order = 0
@@ -211,6 +213,7 @@ class Region:
             is_reachable=self._is_reachable,
             node_of=self._node_number_of,
             entities_max=settings.entities_max,
+            strain=strain,
         )
         self._node_numbers: dict[str | None, int] = {}
         """The numbers of the nodes that own shards, by address. It is empty unless grouping by node helps."""
@@ -231,6 +234,9 @@ class Region:
             may_go=self._may_hand_off,
             prepare=self._prepare_next_owner,
             is_strained=lambda: strain.level > 0,
+            pause_s=self._pause_after_move_s,
+            call_off=lambda shard: self._holds.end_wind_down(shard.number),
+            is_leaving=self._is_leaving,
             keep_promises=self._prepare_shards,
         )
         self.shards = self.leases.shards
@@ -263,6 +269,7 @@ class Region:
         committed: Callable[[Append, Appended], None] | None = None,
         check_channel: Callable[[int, str, str], None] | None = None,
         may_hand_off: Callable[[int], bool] | None = None,
+        waits_for_hand_off: Callable[[], bool] | None = None,
     ) -> None:
         """Add functions for the region to call. Those for one event are called in the order of subscription.
 
@@ -274,6 +281,7 @@ class Region:
             check_channel: Called before a handler sends a message, with the sender's shard, the sender and the
                 receiver. It raises ``Overloaded`` if too many messages wait between the two.
             may_hand_off: Polled with the number of a shard that belongs elsewhere. False delays the hand-off.
+            waits_for_hand_off: Returns whether ``may_hand_off`` has halted work. Hand-offs then make no pauses.
         """
         if served:
             self._on_served.append(served)
@@ -283,6 +291,8 @@ class Region:
             self._on_registered.append(registered)
         if may_hand_off:
             self._hand_off_checks.append(may_hand_off)
+        if waits_for_hand_off:
+            self._haste_checks.append(waits_for_hand_off)
         if committed:
             self.services.on_commit.append(committed)
         if check_channel:
@@ -469,15 +479,18 @@ class Region:
         return None if shard.owner is None else self._cluster.node_at(shard.owner)
 
     def _is_reachable(self, pid: PersistenceId) -> bool:
-        """Return whether a call to the entity would be delivered now, or after a planned hand-off.
+        """Return whether a call to the entity would be delivered now, or after a planned hand-off or a new epoch.
 
-        Such a hand-off takes a few commits, which is less than it takes to repeat a transaction.
+        Either takes a few commits, which is less than it takes to repeat a transaction.
         """
         entity = self.memory.here.get(pid)
         if entity is not None and entity.shard.direct:
             return True
         shard = self._cached_shards.get(pid) or self._find_shard(pid)
         if shard.direct or self.routing.owner(shard) is not None:
+            return True
+        if shard.epoch and not shard.draining and self._cluster.valid():
+            # One transaction's doubt raises the epoch. It must not abort all others that need the shard meanwhile.
             return True
         is_handed_off = shard.owner_returns_calls or self.leases.is_handing_off(shard)
         return is_handed_off and self.routing.can_reach_next_owner(shard)
@@ -593,14 +606,21 @@ class Region:
     def _numbered_shard(self, number: int) -> Shard:
         return self.shards[number]
 
+    def _is_leaving(self) -> bool:
+        return self._cluster.myself.status is Status.LEAVING
+
     def _prepare_next_owner(self, shard: Shard) -> bool:
         """Return True once the shard's next owner has the views, and then has loaded the large entities."""
-        is_leaving = self._cluster.myself.status is Status.LEAVING
-        if is_leaving or self._views.may_hand_off(shard.number, shard.belongs_to or ""):
+        if self._is_leaving() or self._views.may_hand_off(shard.number, shard.belongs_to or ""):
             return self._warm_ups.is_done(shard)
         # Large views take minutes. States that were loaded before them would be far behind, or have expired.
         self._warm_ups.postpone(shard)
         return False
+
+    def _pause_after_move_s(self, moved_s: float) -> float:
+        if any(check() for check in self._haste_checks):
+            return 0.0
+        return self._strain.pause_s(moved_s)
 
     def _may_hand_off(self, shard: Shard) -> bool:
         # The next owner comes first, because the other checks start to wind the shard's work down.

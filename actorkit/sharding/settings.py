@@ -34,13 +34,13 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     handoffs_max: int = 32
     """The maximum number of shards that a node hands off concurrently. With a higher value a node leaves sooner, and
     more shards are without an owner at once. A hand-off takes about two commits. While calls are slow, a node moves at
-    most 2 % of all shards at a time, for up to half of `drain_timeout_s`.
+    most 2 % of all shards at a time, with pauses for up to `handoff_warm_up_s`, and then for half of `drain_timeout_s`.
     """
 
     handoff_warm_up_s: float = 20.0
     """How long a hand-off waits for the next owner to load the shard's large entities, or 0 for no such warm-up. The
     owner serves them meanwhile. After this time, their calls wait for the rest of the load. A node that stops can take
-    this much longer.
+    this much longer. The pauses between hand-offs end after this time too.
     """
 
     handoff_drain_s: float = 2.0

@@ -255,7 +255,8 @@ class LoadShedder:
         is_overloaded = self._own_calls.is_overloaded or self._requests.is_overloaded
         if self.waiting_calls or self._requests:
             # Load shedding keeps the admitted calls quick, so their time alone would hide an overload.
-            self._strain.note_calls(max(each.wait_s for each in (self._remote_calls, self._own_calls, self._requests)))
+            backlogs = (self._remote_calls, self._own_calls, self._requests)
+            self._strain.note_backlog(max(each.wait_s for each in backlogs))
         self._in_flight.is_overloaded = is_overloaded
         self._in_flight.other_work_s = self._pace.other_work_s
         if self.waiting_calls or self._requests or is_overloaded or lasted_s >= _LONG_TURN_S:

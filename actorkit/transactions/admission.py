@@ -6,6 +6,10 @@ so the limit falls while many attempts are slow, and rises again afterwards. It 
 hold, because fewer transactions also share fewer commits. Under overload, a transaction gives up while it still has the
 time that attempts take at present. Otherwise the oldest ones would get every turn, and none of them could finish.
 
+That limit acts only once holds are about to time out, and needs seconds to fall. So a second one acts at once. Unless
+attempts are quick, only as many run as were decided within a short *window*, and a few more. By Little's law, each then
+takes about as long as the window, however many wait. While they take less, this limit doubles with each round of them.
+
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
 
@@ -15,6 +19,7 @@ A transaction that needs a silent partition takes no turn. It applies again afte
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from actorkit.transactions.hops import HOLD_S
@@ -35,6 +40,12 @@ _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AVERAGED: Final = 32
 _NEEDED_PER_AVERAGE: Final = 3
+_QUICK_S: Final = 0.1
+"""While decided attempts take less on average, the window sets no limit."""
+_WINDOW_MIN_S: Final = 0.7
+"""The longest transactions take about four times the average, and must still end within their holds."""
+_WINDOW_PER_QUICKEST: Final = 4
+"""A distant journal makes every attempt slow, and fewer attempts would be no faster. It gets a longer window."""
 _AT_BOTTLENECK_MAX: Final = 4
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
@@ -51,6 +62,10 @@ class Applicant(Protocol):
 
     def outage(self) -> str:
         """Return why a partition that the transaction needs is silent, or ""."""
+        ...
+
+    def is_reachable(self) -> bool:
+        """Return whether each of its entities has an owner that can be reached."""
         ...
 
     def postpone(self, why: str) -> None:
@@ -79,8 +94,17 @@ class _Queue:
 class Admission:
     """Begins the attempts of one node's transactions, in order for each bottleneck."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, outages: Outages, *, entities_max: int) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        outages: Outages,
+        *,
+        entities_max: int,
+        waits: Callable[[float], None] = lambda wait_s: None,
+    ) -> None:
+        """While transactions wait, ``waits`` regularly gets an estimate of their wait."""
         self._loop = loop
+        self._waits = waits
         # Held entities cannot be passivated.
         self._running_max = max(min(RUNNING_MAX, entities_max // 4), 1)
         self._limit = self._running_max
@@ -89,6 +113,14 @@ class Admission:
         self._lowered_s = float("-inf")
         self._average_s = 0.0
         """The moving average of the attempts' durations."""
+        self._decided_s: deque[float] = deque(maxlen=RUNNING_MAX)
+        """The times at which the latest attempts were decided."""
+        self._decided_average_s = 0.0
+        """Like ``_average_s``, but without the attempts that have failed, as those at a failed node do."""
+        self._window_s = _SLOW_S
+        """It only falls, and follows the quickest attempt that has written."""
+        self._late: dict[Applicant, float] = {}
+        """The attempts that count only against the window any more, each with the time at which that ends too."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
         self._outages = outages
         self._is_ticking = self._is_watching = self._has_moved = False
@@ -112,10 +144,26 @@ class Admission:
         self.waiting += 1
         self._keep_ticking()
 
-    def ended(self, applicant: Applicant, turn: Bottleneck, lasted_s: float) -> None:
+    def ended(
+        self,
+        applicant: Applicant,
+        turn: Bottleneck,
+        lasted_s: float,
+        *,
+        is_decided: bool = False,
+        has_written: bool = False,
+    ) -> None:
+        """An attempt ``is_decided`` if its handlers' result stands, which may be a rejection."""
         self._has_moved = True
         self._average_s += (lasted_s - self._average_s) / _AVERAGED
         now_s = self._loop.time()
+        if is_decided and not turn:
+            self._decided_s.append(now_s)
+            self._decided_average_s += (lasted_s - self._decided_average_s) / _AVERAGED
+        if has_written and self._window_s > _WINDOW_MIN_S:
+            self._window_s = min(self._window_s, max(_WINDOW_PER_QUICKEST * lasted_s, _WINDOW_MIN_S))
+        if applicant in self._late:
+            del self._late[applicant]
         if not turn and now_s - lasted_s >= self._lowered_s:
             self._ended += 1
             if lasted_s > _SLOW_S:
@@ -140,8 +188,18 @@ class Admission:
         self._ended = self._slow = 0
 
     def _has_room(self, turn: Bottleneck, queue: _Queue) -> bool:
-        limit = _AT_BOTTLENECK_MAX if turn else self._limit
-        return len(queue.new) + len(queue.old) < limit
+        running = len(queue.new) + len(queue.old)
+        if turn:
+            return running < _AT_BOTTLENECK_MAX
+        if running >= self._limit:
+            return False
+        return self._decided_average_s < _QUICK_S or self._window_has_room(running + len(self._late))
+
+    def _window_has_room(self, running: int) -> bool:
+        needed = running + 1 - _RUNNING_MIN
+        if needed <= 0:
+            return True
+        return needed <= len(self._decided_s) and self._decided_s[-needed] > self._loop.time() - self._window_s
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(turn, queue):
@@ -183,6 +241,13 @@ class Admission:
 
     def _tick(self) -> None:
         self._is_ticking = False
+        now_s = self._loop.time()
+        general = self._queues[frozenset()]
+        running = len(general.new) + len(general.old) + len(self._late)
+        self._waits(self._decided_average_s * len(general.waiting) / max(running, 1))
+        # Slow attempts must go on counting, or an overloaded node would start more of them than it finishes.
+        late = dict.fromkeys(general.old, now_s + HOLD_S / 2) | self._late
+        self._late = {each: until_s for each, until_s in late.items() if now_s < until_s and each.is_reachable()}
         for turn, queue in list(self._queues.items()):
             queue.old = queue.new
             queue.new = set()

@@ -13,6 +13,7 @@ from typing import Any, Final
 from actorkit._util.backoff import backoff_s
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.spans import tracing
+from actorkit._util.strain import Strain
 from actorkit.errors import (
     CallError,
     ConfigurationError,
@@ -73,6 +74,7 @@ class Coordinator:
         is_reachable: Callable[[PersistenceId], bool],
         node_of: Callable[[str], int],
         entities_max: int,
+        strain: Strain,
     ) -> None:
         """``begin`` and ``is_reachable`` are those of ``Holds``, and ``node_of`` is passed to ``by_node``.
 
@@ -95,7 +97,7 @@ class Coordinator:
         self.outages = Outages(services.store)
         self.postponed = 0
         """The number of transactions that wait for a silent partition, or for a shard to get an owner."""
-        self.admission = Admission(services.loop, self.outages, entities_max=entities_max)
+        self.admission = Admission(services.loop, self.outages, entities_max=entities_max, waits=strain.note_backlog)
 
     def start(self, call: Call[Any]) -> None:
         """Run a transaction whose call has begun. Raises ``ConfigurationError`` if the store cannot keep promises."""
@@ -195,6 +197,9 @@ class _Transaction:
     def outage(self) -> str:
         return self._coordinator.outages.of_streams(self._requests)
 
+    def is_reachable(self) -> bool:
+        return all(self._coordinator.is_reachable(item.pid) for item in self._items)
+
     def postpone(self, why: str) -> None:
         coordinator = self._coordinator
         services = coordinator.services
@@ -250,6 +255,8 @@ class _Transaction:
 
     def _answered(self, turn: Bottleneck, ranks: list[Rank], had_s: float, answer: asyncio.Future[Verdict]) -> None:
         error = answer.exception()
+        is_decided = False
+        has_written = False
         if self._digest and (error is not None or self._coordinator.unanswered):
             self._note_order(ranks, error)
         if error is not None:
@@ -257,6 +264,8 @@ class _Transaction:
             self._fail(error)
         else:
             verdict = answer.result()
+            is_decided = not verdict.try_again
+            has_written = verdict.record is not None and self._call.handler.kind.writes and not verdict.is_recalled
             if verdict.levels:
                 self._coordinator.levels.learn(verdict.levels)
             if verdict.record is not None and verdict.is_partial:
@@ -266,7 +275,7 @@ class _Transaction:
             else:
                 self._aborted(verdict, had_s)
         left_s = self._call.deadline - self._coordinator.services.loop.time()
-        self._coordinator.admission.ended(self, turn, had_s - left_s)
+        self._coordinator.admission.ended(self, turn, had_s - left_s, is_decided=is_decided, has_written=has_written)
 
     def _note_order(self, ranks: list[Rank], error: BaseException | None) -> None:
         """Keep an attempt's order from an unknown outcome until a retry in that order gets a verdict."""
@@ -307,7 +316,7 @@ class _Transaction:
         coordinator = self._coordinator
         has_time = not self._call.has_ended and self._remaining_s() > _SLOW_ATTEMPT_MIN_S
         has_room = coordinator.postponed < coordinator.services.settings.calls_max
-        if has_time and has_room and not all(coordinator.is_reachable(item.pid) for item in self._items):
+        if has_time and has_room and not self.is_reachable():
             coordinator.postponed += 1
             coordinator.services.loop.call_later(_BACKOFF_MAX_S, self._end_wait_for_owner)
         else:

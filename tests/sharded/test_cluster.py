@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from actorkit import CallError, OutcomeUnknown, Overloaded, SystemSettings, Unavailable
+from actorkit._util.strain import Strain
 from actorkit.errors import ActorFailed
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import outcome
@@ -76,6 +77,24 @@ async def test_a_hand_off_waits_for_the_running_call_and_the_save(start):
     assert details("stopped") == ["moved"]
     assert {each.node for each in seen if each.detail == 2}.isdisjoint({"node-3"})
     check_instances(may_overlap=False)
+
+
+async def test_stopped_actors_do_not_wait_for_the_pauses_between_hand_offs(start, monkeypatch):
+    keep_items_on_shelves()
+    cluster = await start()
+    monkeypatch.setattr(Strain, "level", 1.0)
+    monkeypatch.setattr(Strain, "pause_s", lambda strain, worked_s: 5.0)
+    ids = await ids_on(cluster, "node-3")
+    running = [call(cluster, "node-1", id, lambda probe: probe.add_slowly(1)) for id in ids]
+    await until(lambda: len(details("add")) == len(ids))
+    leaving = leave(cluster, "node-3")
+    await asyncio.sleep(0.3)
+    waiting = [call(cluster, "node-1", id, lambda probe: probe.add.options(deadline_s=3)(2)) for id in ids]
+    assert len(ids) > 2
+    assert await asyncio.gather(*running) == [1] * len(ids)
+    assert await asyncio.gather(*waiting) == [2] * len(ids)
+    await leaving
+    assert details("stopped") == ["moved"] * len(ids)
 
 
 @pytest.mark.parametrize("where", ["same shard", "there and back"])

@@ -6,6 +6,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.settings import ShardingSettings
@@ -199,3 +200,78 @@ def test_few_shards_move_while_calls_are_slow_until_half_of_the_time_for_a_leave
     assert handoffs.poll(0.49 * settings.drain_timeout_s) == shards[:2]
     assert prepared == shards[2:]
     assert handoffs.poll(0.51 * settings.drain_timeout_s) == shards[: settings.handoffs_max]
+
+
+class Strained:
+    """A node with 100 shards for another one, of which two move at a time. A move takes 0.1 s, and a pause 1 s."""
+
+    def __init__(self, *, is_leaving=False):
+        self.shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(100)]
+        for shard in self.shards:
+            shard.acquired(1)
+            shard.belongs_to = "x"
+        self.delayed = set()
+        self.called_off = []
+        self.times_the_move = 10
+        self.now_s = 0.0
+        self.handoffs = Handoffs(
+            self.shards,
+            settings=ShardingSettings(),
+            quiet=bool,
+            may_go=lambda shard: shard not in self.delayed,
+            is_strained=lambda: True,
+            pause_s=lambda moved_s: self.times_the_move * moved_s,
+            call_off=self.called_off.append,
+            is_leaving=lambda: is_leaving,
+        )
+
+    def moved_in(self, seconds):
+        moved = 0
+        for _ in range(round(10 * seconds)):
+            drained = self.handoffs.poll(self.now_s)
+            self.handoffs.given_up(self.now_s, drained)
+            for shard in drained:
+                shard.lost()
+                shard.owner = "x"
+            moved += len(drained)
+            self.now_s += 0.1
+        return moved
+
+
+def test_each_move_is_followed_by_a_pause_for_as_long_as_calls_are_slow():
+    node = Strained()
+    assert node.moved_in(0.9) == 2
+    assert node.handoffs.is_delayed, "the polls must go on, and a leaving node must not run out of time"
+    assert node.moved_in(0.9) == 2
+    node.times_the_move = 0
+    assert node.moved_in(1) == 20
+
+
+def test_the_pauses_of_a_node_that_stays_end_some_time_after_its_first_move():
+    node = Strained()
+    node.delayed = set(node.shards)
+    assert node.moved_in(100) == 0
+    node.delayed.clear()
+    assert node.moved_in(ShardingSettings().handoff_warm_up_s - 1) <= 36
+    node.moved_in(5)
+    assert not any(shard.epoch for shard in node.shards)
+
+
+@pytest.mark.verifies("P8")
+@pytest.mark.parametrize("warm_up_s", [0, 10, 20])
+def test_the_pauses_of_a_leaving_node_end_when_its_longest_warm_up_would(warm_up_s):
+    node = Strained(is_leaving=True)
+    node.delayed = set(node.shards)
+    node.moved_in(warm_up_s)
+    node.delayed.clear()
+    node.moved_in(ShardingSettings().handoff_warm_up_s - warm_up_s + 0.2)
+    assert not node.handoffs.is_delayed
+    node.moved_in(ShardingSettings().drain_timeout_s / 2)
+    assert not any(shard.epoch for shard in node.shards)
+
+
+def test_a_shard_that_is_delayed_does_not_stay_wound_down_during_a_pause():
+    node = Strained()
+    node.delayed = {node.shards[0]}
+    assert node.moved_in(0.5) == 2
+    assert node.called_off == [node.shards[0]]

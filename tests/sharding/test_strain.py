@@ -1,6 +1,7 @@
 """Work for which no call waits gives way while the cluster's calls are slow."""
 
 import asyncio
+from math import inf
 
 import pytest
 
@@ -36,7 +37,31 @@ def test_the_pause_follows_the_slowest_node_and_fades():
     assert strain.pause_s(1.0) == 0
 
 
-def rebuild_beside(rate):
+def test_the_pause_is_much_longer_while_a_backlog_can_still_be_served():
+    now_s = 0.0
+    strain = Strain(lambda: now_s)
+    peer = Strain(lambda: now_s)
+    strain.note_backlog(0.2)
+    assert strain.pause_s(0.1) < 0.1
+    strain.note_backlog(1.0)
+    peer.note_peer(strain.own_level)
+    assert strain.pause_s(0.25) == 3
+    assert peer.pause_s(0.25) == 3
+    assert peer.own_level == 0
+    now_s = 1.5
+    assert strain.pause_s(0.25) < 0.25
+    assert peer.pause_s(0.25) < 0.25
+
+
+def test_a_node_that_refuses_work_does_not_hold_up_the_start_of_another():
+    strain = Strain(lambda: 0.0)
+    strain.note_backlog(1.0)
+    strain.note_backlog(inf)
+    strain.note_backlog(1.0)
+    assert strain.own_level == 1
+
+
+def rebuild_beside(rate, deadline_s=3):
     """Return how long an idle node takes for a large snapshot, while its peer gets calls at this rate."""
 
     async def story(world):
@@ -54,7 +79,10 @@ def rebuild_beside(rate):
                 await asyncio.sleep(0.05)
             return world.loop.now_s - began_s
 
-        load = offer(world, busy, lambda system, _: system.get(Quote, quote).price(), rate=rate, seconds=12)
+        async def price(system, _):
+            await system.get(Quote, quote).price.options(deadline_s=deadline_s)()
+
+        load = offer(world, busy, price, rate=rate, seconds=12)
         took_s, _ = await asyncio.gather(on(world, idle, rebuild), load)
         return took_s
 
@@ -64,3 +92,7 @@ def rebuild_beside(rate):
 def test_a_large_snapshot_is_rebuilt_more_slowly_while_a_peer_is_overloaded():
     assert rebuild_beside(0.1 * PEAK) < 1.2 * EVENTS * EVENT_S
     assert 1.5 * EVENTS * EVENT_S < rebuild_beside(3 * PEAK) < 4.5 * EVENTS * EVENT_S
+
+
+def test_a_large_snapshot_is_rebuilt_still_more_slowly_while_a_peer_works_off_a_backlog():
+    assert 4.5 * EVENTS * EVENT_S < rebuild_beside(3 * PEAK, deadline_s=30) < 13.5 * EVENTS * EVENT_S

@@ -18,6 +18,11 @@ class SlowJournal(ForwardingStore):
 
     activation_s = 0.0
     decision_s = 0.0
+    acquisition_s = 0.0
+
+    async def acquire(self, shards, **options):
+        await asyncio.sleep(self.acquisition_s)
+        return await self.inner.acquire(shards, **options)
 
     async def read_starts(self, streams, **options):
         await asyncio.sleep(self.activation_s)
@@ -43,3 +48,19 @@ async def test_the_last_entity_refuses_a_hop_whose_holder_is_about_to_give_up(ac
     assert counters.transaction_retries == 1
     assert counters.transaction_doubts == 0
     assert counters.settlements == 0
+
+
+@pytest.mark.verifies("P9")
+async def test_a_transaction_waits_for_a_shard_whose_epoch_is_being_raised(actor_system):
+    journal = SlowJournal(MemoryJournal())
+    system = await actor_system(Wallet, journal=journal)
+    first, last = (system.get(Wallet, name) for name in "ae")
+    await atomically(first.deposit(1), last.deposit(1))
+    shard = system.region.shard_of("transactions.Wallet/e")
+    assert shard is not system.region.shard_of("transactions.Wallet/a")
+    journal.acquisition_s = 0.1 * HOLD_S
+    shard.raise_epoch(shard.epoch)
+
+    assert await atomically(first.deposit(1), last.deposit(1)) == (2, 2)
+
+    assert system.region.services.counters.transaction_retries == 0

@@ -7,6 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Rejected, Run, StepFailed, SystemSettings, publish, step, workflow
+from actorkit._util.strain import Strain
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow
@@ -127,6 +128,21 @@ async def test_a_hand_off_repeats_no_step_and_calls_go_on_meanwhile(simulated_cl
     for run in runs:
         await run.result()
     assert sorted(effects) == sorted(f"{prefix}{number}" for number in range(12) for prefix in ("", "after "))
+
+
+async def test_runs_do_not_wait_for_the_pauses_between_hand_offs(simulated_cluster, monkeypatch):
+    cluster = await simulated_cluster(two_steps.runs, nodes=2)
+    await asyncio.sleep(6)
+    monkeypatch.setattr(Strain, "level", 1.0)
+    monkeypatch.setattr(Strain, "pause_s", lambda strain, worked_s: 5.0)
+    runs = [cluster.get(two_steps, str(number)) for number in range(24)]
+    for run in runs:
+        await run.start(2)
+    cluster.node("node-1").leave()
+    async with asyncio.timeout(5):
+        for run in runs:
+            await run.result()
+    assert len(set(effects)) == len(effects) == 48
 
 
 async def test_a_node_stops_although_its_hand_offs_ended_during_a_grace_period(simulated_cluster):

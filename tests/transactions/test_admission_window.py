@@ -1,0 +1,135 @@
+"""A node starts only as many transactions as it can finish in time, and no fewer than that."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from actorkit import atomically
+from actorkit.transactions.admission import RUNNING_MAX, Admission
+from actorkit.transactions.hops import HOLD_S
+from tests.sharding.slow_world import Quote, delay_commits, names, offer, run
+
+pytestmark = pytest.mark.thorough
+
+
+class Model:
+    """Runs stand-ins for transactions in virtual time. ``seconds_for`` takes the number of running attempts."""
+
+    def __init__(self, seconds_for):
+        self.loop = asyncio.get_running_loop()
+        self.seconds_for = seconds_for
+        self.admission = Admission(self.loop, SimpleNamespace(are_possible=False), entities_max=100_000)
+        self.running = 0
+
+    async def offer(self, *, rate, seconds, stuck_every=0):
+        """Return the transactions once all have ended. One in ``stuck_every`` waits for a node that has failed."""
+        began_s = self.loop.time()
+        transactions = []
+        for number in range(round(rate * seconds)):
+            await asyncio.sleep(began_s + number / rate - self.loop.time())
+            is_stuck = stuck_every > 0 and number % stuck_every == 0
+            transactions.append(Transaction(self, is_stuck))
+            self.admission.enter(transactions[-1])
+        await asyncio.gather(*(each.ended for each in transactions))
+        return transactions
+
+
+class Transaction:
+    def __init__(self, model, is_stuck):
+        self.model = model
+        self.is_stuck = is_stuck
+        self.begun_s = model.loop.time()
+        self.ended = model.loop.create_future()
+
+    def bottleneck(self):
+        return frozenset()
+
+    def is_reachable(self):
+        return not self.is_stuck
+
+    def gives_up(self, needed_s):
+        return False
+
+    def attempt(self, turn):
+        model = self.model
+        self.waited_s = model.loop.time() - self.begun_s
+        model.running += 1
+        self.lasted_s = 5.0 if self.is_stuck else model.seconds_for(model.running)
+        model.loop.call_later(self.lasted_s, self.end, turn)
+
+    def end(self, turn):
+        self.model.running -= 1
+        is_decided = not self.is_stuck
+        self.model.admission.ended(self, turn, self.lasted_s, is_decided=is_decided, has_written=is_decided)
+        self.ended.set_result(None)
+
+
+def in_virtual_time(story):
+    return run(lambda world: story())
+
+
+@pytest.mark.parametrize("capacity", [30, 60, 200])
+def test_attempts_end_within_their_holds_in_an_overload_and_use_the_whole_capacity(capacity):
+    async def story():
+        model = Model(lambda running: 0.1 + running / capacity)
+        await model.offer(rate=capacity / 2, seconds=4)
+        began_s = model.loop.time()
+        transactions = await model.offer(rate=3 * capacity, seconds=5)
+        return transactions, model.loop.time() - began_s
+
+    transactions, took_s = in_virtual_time(story)
+    assert max(each.lasted_s for each in transactions) < 0.75 * HOLD_S
+    assert len(transactions) / took_s > 0.8 * capacity
+
+
+@pytest.mark.parametrize("lasted_s", [0.02, 0.3, 0.6, 1.2])
+def test_a_distant_journal_keeps_no_transaction_waiting(lasted_s):
+    async def story():
+        return await Model(lambda _: lasted_s).offer(rate=150, seconds=10)
+
+    assert max(each.waited_s for each in in_virtual_time(story)[750:]) == 0
+
+
+def test_a_burst_of_quick_transactions_starts_at_once():
+    async def story():
+        model = Model(lambda _: 0.05)
+        await model.offer(rate=10, seconds=10)
+        return await model.offer(rate=100_000, seconds=RUNNING_MAX / 100_000)
+
+    assert max(each.waited_s for each in in_virtual_time(story)) == 0
+
+
+@pytest.mark.parametrize(("lasted_s", "rate"), [(0.02, 500), (0.2, 50)])
+def test_attempts_that_wait_for_a_failed_node_delay_the_others_for_at_most_a_second(lasted_s, rate):
+    async def story():
+        model = Model(lambda _: lasted_s)
+        await model.offer(rate=rate, seconds=2)
+        return await model.offer(rate=rate, seconds=5, stuck_every=3)
+
+    assert max(each.waited_s for each in in_virtual_time(story)) <= 1
+
+
+@pytest.mark.verifies("P9")
+@pytest.mark.parametrize(("size", "deadline_s"), [(150, 5), (240, 30)])
+def test_a_burst_of_transactions_under_load_makes_no_hold_time_out(monkeypatch, size, deadline_s):
+    async def book(system, number):
+        calls = [system.get(Quote, f"{number}-{night}").price_quickly() for night in range(4)]
+        await atomically(*calls, deadline_s=deadline_s)
+
+    async def book_another(system, number):
+        await book(system, f"burst-{number}")
+
+    async def story(world):
+        (node,) = world.nodes
+        # The journal has room for 60 of these transactions a second.
+        delay_commits(node.system, lambda appends: 0.02 + appends / 240, monkeypatch)
+        load = asyncio.ensure_future(offer(world, node, book, rate=35, seconds=12))
+        await asyncio.sleep(3)
+        burst = await offer(world, node, book_another, rate=size, seconds=1)
+        return await load + burst, node.system.region.services.counters
+
+    outcomes, counters = run(story)
+    assert set(names(outcomes)) == {"answered"}
+    assert counters.transaction_retries == 0
+    assert counters.transaction_doubts == 0
