@@ -59,7 +59,7 @@ class Strain:
         if wait_s == inf:
             self._refuses_until_s = now_s + _BACKLOG_S
             self._own_backlog_until_s = -inf
-        elif wait_s >= _STRAINED_S and now_s >= self._refuses_until_s:
+        elif wait_s >= _STRAINED_S and not self.is_refusing:
             self._own_backlog_until_s = now_s + _BACKLOG_S
 
     def note_peer(self, own_level: float) -> None:
@@ -72,6 +72,11 @@ class Strain:
         return self._now_s() + min(level, 1.0) * _FADES_IN_S
 
     @property
+    def is_refusing(self) -> bool:
+        """Whether this node has just refused work."""
+        return self._now_s() < self._refuses_until_s
+
+    @property
     def own_level(self) -> float:
         now_s = self._now_s()
         if now_s < self._own_backlog_until_s:
@@ -82,7 +87,7 @@ class Strain:
     def level(self) -> float:
         """The level of the most strained node."""
         now_s = self._now_s()
-        if now_s < self._peers_backlog_until_s:
+        if now_s < self._peers_backlog_until_s and not self.is_refusing:
             return _BACKLOG_LEVEL
         return max(self.own_level, (self._peers_until_s - now_s) / _FADES_IN_S)
 

@@ -27,6 +27,8 @@ from actorkit.sharding.shard import Shard
 
 _GENTLE_SHARE: Final = 0.02
 """The share of all shards that a node moves at a time while calls are slow."""
+_PREPARE_AGAIN_S: Final = 1.0
+"""A shard may get another next owner while it waits for its turn."""
 
 
 class _Move(NamedTuple):
@@ -38,7 +40,7 @@ class Handoffs:
     """The hand-offs in progress on one node.
 
     ``quiet(shard)`` returns whether the shard's entities have no uncommitted work. ``may_go(shard)`` is polled before a
-    shard is drained, and delays the hand-off until it returns true. When shards begin to move, ``prepare(shard)`` is
+    shard is drained, and delays the hand-off until it returns true. While shards move, ``prepare(shard)`` is regularly
     called for those that must wait their turn. ``pause_s`` takes the time that a move has lasted. At a pause,
     ``call_off(shard)`` is called for the shards that ``may_go`` has delayed.
     """
@@ -69,6 +71,7 @@ class Handoffs:
         """Infinite until the first shard moves, or this node leaves."""
         self._may_go = may_go
         self._prepare = prepare
+        self._prepare_at_s = -inf
         self._is_strained = is_strained
         self._gentle_until_s = inf
         """Infinite until shards have to wait their turn."""
@@ -115,6 +118,7 @@ class Handoffs:
         if not moving and not self.is_delayed:
             self._gentle_until_s = inf
             self._pauses_until_s = inf
+            self._prepare_at_s = -inf
             self._pauses.clear()
             self._asked.clear()
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
@@ -124,6 +128,8 @@ class Handoffs:
         gentle_until_s = now + self._settings.drain_timeout_s / 2
         if self._gentle_until_s == inf:
             self._gentle_until_s = gentle_until_s
+        if now >= self._prepare_at_s:
+            self._prepare_at_s = now + _PREPARE_AGAIN_S
             for shard in waiting:
                 self._prepare(shard)
         if self._pauses:

@@ -179,6 +179,12 @@ class LeaseKeeper:
         """Return whether this node drains the shard, or has just given it up for its next owner."""
         return shard.draining or shard in self._handoffs.moving
 
+    def resumes_soon(self, shard: Shard) -> bool:
+        """Return whether the shard only waits for a new epoch, from a store that has not failed lately."""
+        if not shard.epoch or shard.ready or shard.draining or not self._cluster.valid():
+            return False
+        return self._loop.time() >= self._doubtful_until_s.get(shard.number % self.partitions, 0.0)
+
     def _is_stalled(self, shard: Shard) -> bool:
         partition = shard.number % self.partitions
         return self._router is not None and partition != 0 and self._router.partitions.all[partition].is_stalled

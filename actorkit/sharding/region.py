@@ -213,6 +213,7 @@ class Region:
             is_reachable=self._is_reachable,
             node_of=self._node_number_of,
             entities_max=settings.entities_max,
+            busy_share=lambda: self.shedder.busy_share,
             strain=strain,
         )
         self._node_numbers: dict[str | None, int] = {}
@@ -489,7 +490,7 @@ class Region:
         shard = self._cached_shards.get(pid) or self._find_shard(pid)
         if shard.direct or self.routing.owner(shard) is not None:
             return True
-        if shard.epoch and not shard.draining and self._cluster.valid():
+        if self.leases.resumes_soon(shard):
             # One transaction's doubt raises the epoch. It must not abort all others that need the shard meanwhile.
             return True
         is_handed_off = shard.owner_returns_calls or self.leases.is_handing_off(shard)
@@ -619,6 +620,9 @@ class Region:
 
     def _pause_after_move_s(self, moved_s: float) -> float:
         if any(check() for check in self._haste_checks):
+            return 0.0
+        if self._strain.is_refusing and not self._is_leaving():
+            # The cluster needs the capacity of the node that joins.
             return 0.0
         return self._strain.pause_s(moved_s)
 

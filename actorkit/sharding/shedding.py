@@ -42,6 +42,9 @@ _FIRST_QUOTA: Final = 16
 _WATCH_S: Final = 0.05
 _LONG_TURN_S: Final = 0.1
 _BUSY_S: Final = 0.5
+_LATE_S: Final = 0.003
+"""A timer that is later than this has waited for other work. An idle loop may round it up by a millisecond."""
+_AVERAGED_S: Final = 0.5
 _CALLS_PER_REQUEST: Final = 4
 _SOCKET_WAIT_S: Final = 0.05
 """A shorter wait in a socket is not worth the system call that measures it."""
@@ -87,6 +90,8 @@ class LoadShedder:
         """The last time at which a request had not waited in its socket."""
         self._logged_s = -inf
         self._is_closed = False
+        self.busy_share = 0.0
+        """The share of the recent time in which timers were late. It is measured only while work arrives."""
         self.refused_calls = 0
         self.refused_requests = 0
 
@@ -233,8 +238,14 @@ class LoadShedder:
     def _is_timer_late(self) -> bool:
         return self._loop.time() - self._ticked_s >= _WATCH_S + _LONG_TURN_S
 
+    def _measure_lateness(self, delay_s: float) -> None:
+        lasted_s = self._loop.time() - self._ticked_s
+        is_late = lasted_s > delay_s + _LATE_S
+        self.busy_share += (is_late - self.busy_share) * min(lasted_s / _AVERAGED_S, 1)
+
     def _check_timer(self) -> None:
         self._timer = None
+        self._measure_lateness(_WATCH_S)
         if self._is_timer_late():
             self._become_busy()
         elif self._has_had_work:
@@ -250,6 +261,7 @@ class LoadShedder:
     def _end_slot(self) -> None:
         self._timer = None
         assert self._pace is not None
+        self._measure_lateness(SLOT_MIN_S)
         now_s = self._loop.time()
         lasted_s = now_s - self._ticked_s
         is_overloaded = self._own_calls.is_overloaded or self._requests.is_overloaded

@@ -6,9 +6,11 @@ so the limit falls while many attempts are slow, and rises again afterwards. It 
 hold, because fewer transactions also share fewer commits. Under overload, a transaction gives up while it still has the
 time that attempts take at present. Otherwise the oldest ones would get every turn, and none of them could finish.
 
-That limit acts only once holds are about to time out, and needs seconds to fall. So a second one acts at once. Unless
-attempts are quick, only as many run as were decided within a short *window*, and a few more. By Little's law, each then
-takes about as long as the window, however many wait. While they take less, this limit doubles with each round of them.
+That limit acts only once holds are about to time out, and needs seconds to fall. So a second one acts at once, on a
+node whose event loop is busy. Only as many attempts run as were decided within a short *window*, and a few more. By
+Little's law, each then takes about as long as the window, however many wait. While they take less, this limit keeps
+growing. The window gets longer as the loop gets idle. Attempts then wait for a slow journal or a failed node, and fewer
+of them would be no faster.
 
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
@@ -20,6 +22,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from actorkit.transactions.hops import HOLD_S
@@ -42,10 +45,12 @@ _AVERAGED: Final = 32
 _NEEDED_PER_AVERAGE: Final = 3
 _QUICK_S: Final = 0.1
 """While decided attempts take less on average, the window sets no limit."""
-_WINDOW_MIN_S: Final = 0.7
-"""The longest transactions take about four times the average, and must still end within their holds."""
-_WINDOW_PER_QUICKEST: Final = 4
-"""A distant journal makes every attempt slow, and fewer attempts would be no faster. It gets a longer window."""
+_WINDOW_S: Final = 0.7
+"""The longest transactions take a few times the average, and must still end within their holds."""
+_BUSY_SHARE: Final = 0.5
+"""If the loop is busy for a smaller share of the time, the window is longer by the same factor."""
+_IDLE_SHARE: Final = 0.1
+"""Below this share, the window sets no limit."""
 _AT_BOTTLENECK_MAX: Final = 4
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
@@ -100,10 +105,12 @@ class Admission:
         outages: Outages,
         *,
         entities_max: int,
+        busy_share: Callable[[], float] = lambda: 0.0,
         waits: Callable[[float], None] = lambda wait_s: None,
     ) -> None:
-        """While transactions wait, ``waits`` regularly gets an estimate of their wait."""
+        """``busy_share`` returns ``LoadShedder.busy_share``, and ``waits`` is ``Strain.note_backlog``."""
         self._loop = loop
+        self._busy_share = busy_share
         self._waits = waits
         # Held entities cannot be passivated.
         self._running_max = max(min(RUNNING_MAX, entities_max // 4), 1)
@@ -117,8 +124,6 @@ class Admission:
         """The times at which the latest attempts were decided."""
         self._decided_average_s = 0.0
         """Like ``_average_s``, but without the attempts that have failed, as those at a failed node do."""
-        self._window_s = _SLOW_S
-        """It only falls, and follows the quickest attempt that has written."""
         self._late: dict[Applicant, float] = {}
         """The attempts that count only against the window any more, each with the time at which that ends too."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
@@ -144,15 +149,7 @@ class Admission:
         self.waiting += 1
         self._keep_ticking()
 
-    def ended(
-        self,
-        applicant: Applicant,
-        turn: Bottleneck,
-        lasted_s: float,
-        *,
-        is_decided: bool = False,
-        has_written: bool = False,
-    ) -> None:
+    def ended(self, applicant: Applicant, turn: Bottleneck, lasted_s: float, *, is_decided: bool = False) -> None:
         """An attempt ``is_decided`` if its handlers' result stands, which may be a rejection."""
         self._has_moved = True
         self._average_s += (lasted_s - self._average_s) / _AVERAGED
@@ -160,8 +157,6 @@ class Admission:
         if is_decided and not turn:
             self._decided_s.append(now_s)
             self._decided_average_s += (lasted_s - self._decided_average_s) / _AVERAGED
-        if has_written and self._window_s > _WINDOW_MIN_S:
-            self._window_s = min(self._window_s, max(_WINDOW_PER_QUICKEST * lasted_s, _WINDOW_MIN_S))
         if applicant in self._late:
             del self._late[applicant]
         if not turn and now_s - lasted_s >= self._lowered_s:
@@ -197,15 +192,18 @@ class Admission:
 
     def _window_has_room(self, running: int) -> bool:
         needed = running + 1 - _RUNNING_MIN
-        if needed <= 0:
+        share = self._busy_share()
+        if needed <= 0 or share < _IDLE_SHARE:
             return True
-        return needed <= len(self._decided_s) and self._decided_s[-needed] > self._loop.time() - self._window_s
+        window_s = _WINDOW_S * max(_BUSY_SHARE / share, 1)
+        return needed <= len(self._decided_s) and self._decided_s[-needed] > self._loop.time() - window_s
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(turn, queue):
             applicant = queue.waiting.popleft()
             self.waiting -= 1
             if applicant.gives_up(_NEEDED_PER_AVERAGE * self._average_s):
+                self._waits(inf)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)

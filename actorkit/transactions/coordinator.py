@@ -74,11 +74,12 @@ class Coordinator:
         is_reachable: Callable[[PersistenceId], bool],
         node_of: Callable[[str], int],
         entities_max: int,
+        busy_share: Callable[[], float],
         strain: Strain,
     ) -> None:
         """``begin`` and ``is_reachable`` are those of ``Holds``, and ``node_of`` is passed to ``by_node``.
 
-        ``entities_max`` is the node's limit on active entities.
+        ``entities_max`` is the node's limit on active entities. It and ``busy_share`` are passed to ``Admission``.
         """
         self.services = services
         self.deadlines = deadlines
@@ -97,7 +98,9 @@ class Coordinator:
         self.outages = Outages(services.store)
         self.postponed = 0
         """The number of transactions that wait for a silent partition, or for a shard to get an owner."""
-        self.admission = Admission(services.loop, self.outages, entities_max=entities_max, waits=strain.note_backlog)
+        self.admission = Admission(
+            services.loop, self.outages, entities_max=entities_max, busy_share=busy_share, waits=strain.note_backlog
+        )
 
     def start(self, call: Call[Any]) -> None:
         """Run a transaction whose call has begun. Raises ``ConfigurationError`` if the store cannot keep promises."""
@@ -256,7 +259,6 @@ class _Transaction:
     def _answered(self, turn: Bottleneck, ranks: list[Rank], had_s: float, answer: asyncio.Future[Verdict]) -> None:
         error = answer.exception()
         is_decided = False
-        has_written = False
         if self._digest and (error is not None or self._coordinator.unanswered):
             self._note_order(ranks, error)
         if error is not None:
@@ -265,7 +267,6 @@ class _Transaction:
         else:
             verdict = answer.result()
             is_decided = not verdict.try_again
-            has_written = verdict.record is not None and self._call.handler.kind.writes and not verdict.is_recalled
             if verdict.levels:
                 self._coordinator.levels.learn(verdict.levels)
             if verdict.record is not None and verdict.is_partial:
@@ -275,7 +276,7 @@ class _Transaction:
             else:
                 self._aborted(verdict, had_s)
         left_s = self._call.deadline - self._coordinator.services.loop.time()
-        self._coordinator.admission.ended(self, turn, had_s - left_s, is_decided=is_decided, has_written=has_written)
+        self._coordinator.admission.ended(self, turn, had_s - left_s, is_decided=is_decided)
 
     def _note_order(self, ranks: list[Rank], error: BaseException | None) -> None:
         """Keep an attempt's order from an unknown outcome until a retry in that order gets a verdict."""

@@ -103,19 +103,6 @@ async def ids_owned_by(world, owner, cls, count):
     return await on(world, owner, find)
 
 
-def delay_commits(system, seconds_for, monkeypatch):
-    """Let one commit run at a time, and take ``seconds_for(its number of appends)`` longer."""
-    append = system.store.append
-    turn = asyncio.Lock()
-
-    async def append_slowly(batch):
-        async with turn:
-            await asyncio.sleep(seconds_for(len(batch)))
-            return await append(batch)
-
-    monkeypatch.setattr(system.store, "append", append_slowly)
-
-
 EVENTS = 3_000
 RECOVERY_S = EVENTS * EVENT_S
 # No snapshot is usable, as after a release that changes an @applies method.

@@ -197,8 +197,8 @@ def test_few_shards_move_while_calls_are_slow_until_half_of_the_time_for_a_leave
     prepared = []
     handoffs = Handoffs(shards, settings=settings, quiet=bool, prepare=prepared.append, is_strained=lambda: True)
     assert handoffs.poll(0) == shards[:2]
-    assert handoffs.poll(0.49 * settings.drain_timeout_s) == shards[:2]
     assert prepared == shards[2:]
+    assert handoffs.poll(0.49 * settings.drain_timeout_s) == shards[:2]
     assert handoffs.poll(0.51 * settings.drain_timeout_s) == shards[: settings.handoffs_max]
 
 
@@ -212,6 +212,7 @@ class Strained:
             shard.belongs_to = "x"
         self.delayed = set()
         self.called_off = []
+        self.prepared = set()
         self.times_the_move = 10
         self.now_s = 0.0
         self.handoffs = Handoffs(
@@ -221,6 +222,7 @@ class Strained:
             may_go=lambda shard: shard not in self.delayed,
             is_strained=lambda: True,
             pause_s=lambda moved_s: self.times_the_move * moved_s,
+            prepare=lambda shard: self.prepared.add((shard, shard.belongs_to)),
             call_off=self.called_off.append,
             is_leaving=lambda: is_leaving,
         )
@@ -275,3 +277,13 @@ def test_a_shard_that_is_delayed_does_not_stay_wound_down_during_a_pause():
     node.delayed = {node.shards[0]}
     assert node.moved_in(0.5) == 2
     assert node.called_off == [node.shards[0]]
+
+
+def test_a_shard_that_gets_another_next_owner_while_it_waits_is_prepared_again():
+    node = Strained(is_leaving=True)
+    last = node.shards[-1]
+    node.moved_in(0.5)
+    assert (last, "x") in node.prepared
+    last.belongs_to = "y"
+    node.moved_in(1.5)
+    assert (last, "y") in node.prepared

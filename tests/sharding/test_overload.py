@@ -11,7 +11,7 @@ from actorkit.ids import shard_of
 from actorkit.remoting import RemotingSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu
-from tests.sharding.slow_world import PEAK, Quote, delay_commits, ids_owned_by, names, offer, on, run
+from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
 
 pytestmark = pytest.mark.thorough
 
@@ -289,6 +289,19 @@ def test_overload_of_the_journal_is_refused_although_the_loop_is_idle(monkeypatc
     assert set(names(late)) == {"answered", "Overloaded"}
     assert names(late)["answered"] >= 0.8 * PEAK * 5
     assert max(each.took_s for each in late) < 1
+
+
+def delay_commits(system, seconds_for, monkeypatch):
+    """Let one commit run at a time, and take ``seconds_for(its number of appends)`` longer."""
+    append = system.store.append
+    turn = asyncio.Lock()
+
+    async def append_slowly(batch):
+        async with turn:
+            await asyncio.sleep(seconds_for(len(batch)))
+            return await append(batch)
+
+    monkeypatch.setattr(system.store, "append", append_slowly)
 
 
 def test_an_entity_that_is_far_behind_refuses_new_calls_until_it_has_caught_up():

@@ -59,6 +59,30 @@ def test_a_node_that_refuses_work_does_not_hold_up_the_start_of_another():
     strain.note_backlog(inf)
     strain.note_backlog(1.0)
     assert strain.own_level == 1
+    strain.note_peer(2.0)
+    assert strain.level == 1
+
+
+def test_a_node_that_refuses_work_hands_off_to_a_joining_one_without_pauses(monkeypatch):
+    monkeypatch.setattr(Strain, "pause_s", lambda strain, worked_s: 5.0)
+
+    async def price(system, number):
+        await system.get(Quote, str(number % 20)).price.options(deadline_s=1)()
+
+    async def story(world):
+        busy, joining = world.nodes
+        joining.leave()
+        await asyncio.sleep(2)
+        load = asyncio.ensure_future(offer(world, busy, price, rate=3 * PEAK, seconds=7))
+        await asyncio.sleep(3)
+        assert busy.system.region.shedder.refused_calls
+        joining.start()
+        await asyncio.sleep(3)
+        has_its_shards = joining.system.region.leases.has_served
+        await load
+        return has_its_shards
+
+    assert run(story, nodes=2)
 
 
 def rebuild_beside(rate, deadline_s=3):

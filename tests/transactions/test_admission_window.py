@@ -1,4 +1,4 @@
-"""A node starts only as many transactions as it can finish in time, and no fewer than that."""
+"""A busy node starts only as many transactions as it can finish in time, and no fewer than that."""
 
 import asyncio
 from types import SimpleNamespace
@@ -8,18 +8,19 @@ import pytest
 from actorkit import atomically
 from actorkit.transactions.admission import RUNNING_MAX, Admission
 from actorkit.transactions.hops import HOLD_S
-from tests.sharding.slow_world import Quote, delay_commits, names, offer, run
+from tests.sharding.slow_world import Quote, ids_owned_by, names, offer, run
 
 pytestmark = pytest.mark.thorough
 
 
 class Model:
-    """Runs stand-ins for transactions in virtual time. ``seconds_for`` takes the number of running attempts."""
+    """Runs stand-ins for transactions on a busy node. ``seconds_for`` takes the number of running attempts."""
 
     def __init__(self, seconds_for):
         self.loop = asyncio.get_running_loop()
         self.seconds_for = seconds_for
-        self.admission = Admission(self.loop, SimpleNamespace(are_possible=False), entities_max=100_000)
+        outages = SimpleNamespace(are_possible=False)
+        self.admission = Admission(self.loop, outages, entities_max=100_000, busy_share=lambda: 1.0)
         self.running = 0
 
     async def offer(self, *, rate, seconds, stuck_every=0):
@@ -60,8 +61,7 @@ class Transaction:
 
     def end(self, turn):
         self.model.running -= 1
-        is_decided = not self.is_stuck
-        self.model.admission.ended(self, turn, self.lasted_s, is_decided=is_decided, has_written=is_decided)
+        self.model.admission.ended(self, turn, self.lasted_s, is_decided=not self.is_stuck)
         self.ended.set_result(None)
 
 
@@ -83,12 +83,14 @@ def test_attempts_end_within_their_holds_in_an_overload_and_use_the_whole_capaci
     assert len(transactions) / took_s > 0.8 * capacity
 
 
-@pytest.mark.parametrize("lasted_s", [0.02, 0.3, 0.6, 1.2])
-def test_a_distant_journal_keeps_no_transaction_waiting(lasted_s):
+@pytest.mark.parametrize("lasted_s", [0.02, 0.3, 0.6])
+def test_attempts_that_are_shorter_than_the_window_keep_none_waiting(lasted_s):
     async def story():
         return await Model(lambda _: lasted_s).offer(rate=150, seconds=10)
 
-    assert max(each.waited_s for each in in_virtual_time(story)[750:]) == 0
+    transactions = in_virtual_time(story)
+    assert max(each.waited_s for each in transactions) < lasted_s, "the window fills within the first round"
+    assert max(each.waited_s for each in transactions[750:]) == 0
 
 
 def test_a_burst_of_quick_transactions_starts_at_once():
@@ -110,11 +112,24 @@ def test_attempts_that_wait_for_a_failed_node_delay_the_others_for_at_most_a_sec
     assert max(each.waited_s for each in in_virtual_time(story)) <= 1
 
 
+def delay_appends(system, monkeypatch, *, seconds, turns=0):
+    append = system.store.append
+
+    async def append_later(batch):
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await asyncio.sleep(seconds)
+        return await append(batch)
+
+    monkeypatch.setattr(system.store, "append", append_later)
+
+
 @pytest.mark.verifies("P9")
-@pytest.mark.parametrize(("size", "deadline_s"), [(150, 5), (240, 30)])
-def test_a_burst_of_transactions_under_load_makes_no_hold_time_out(monkeypatch, size, deadline_s):
+@pytest.mark.parametrize(("size", "deadline_s"), [(100, 5), (200, 30)])
+def test_a_burst_of_transactions_on_a_busy_node_makes_no_hold_time_out(monkeypatch, size, deadline_s):
     async def book(system, number):
-        calls = [system.get(Quote, f"{number}-{night}").price_quickly() for night in range(4)]
+        first, second, third, last = (system.get(Quote, f"{number}-{night}") for night in range(4))
+        calls = [first.price(), second.price(), third.price_quickly(), last.price_quickly()]
         await atomically(*calls, deadline_s=deadline_s)
 
     async def book_another(system, number):
@@ -122,9 +137,9 @@ def test_a_burst_of_transactions_under_load_makes_no_hold_time_out(monkeypatch, 
 
     async def story(world):
         (node,) = world.nodes
-        # The journal has room for 60 of these transactions a second.
-        delay_commits(node.system, lambda appends: 0.02 + appends / 240, monkeypatch)
-        load = asyncio.ensure_future(offer(world, node, book, rate=35, seconds=12))
+        # As on PostgreSQL, a commit takes several turns of the loop.
+        delay_appends(node.system, monkeypatch, seconds=0.02, turns=10)
+        load = asyncio.ensure_future(offer(world, node, book, rate=25, seconds=12))
         await asyncio.sleep(3)
         burst = await offer(world, node, book_another, rate=size, seconds=1)
         return await load + burst, node.system.region.services.counters
@@ -133,3 +148,46 @@ def test_a_burst_of_transactions_under_load_makes_no_hold_time_out(monkeypatch, 
     assert set(names(outcomes)) == {"answered"}
     assert counters.transaction_retries == 0
     assert counters.transaction_doubts == 0
+
+
+async def book_two(system, first, second):
+    await atomically(system.get(Quote, first).price_quickly(), system.get(Quote, second).price_quickly())
+
+
+def test_a_journal_that_has_become_slow_refuses_no_transaction(monkeypatch):
+    async def book(system, number):
+        await book_two(system, f"a{number}", f"b{number}")
+
+    async def story(world):
+        (node,) = world.nodes
+        load = asyncio.ensure_future(offer(world, node, book, rate=100, seconds=12))
+        await asyncio.sleep(1)
+        delay_appends(node.system, monkeypatch, seconds=0.3)
+        return await load
+
+    outcomes = run(story)
+    assert set(names(outcomes)) == {"answered"}
+    assert max(each.took_s for each in outcomes) < HOLD_S
+
+
+def test_a_frozen_node_hardly_delays_the_transactions_that_do_not_need_it(monkeypatch):
+    async def story(world):
+        caller, healthy, frozen = world.nodes
+        healthy_ids = await ids_owned_by(world, healthy, Quote, 500)
+        frozen_ids = await ids_owned_by(world, frozen, Quote, 500)
+        for node in world.nodes:
+            delay_appends(node.system, monkeypatch, seconds=0.05)
+
+        async def book(system, number):
+            ids = frozen_ids if number % 2 else healthy_ids
+            await book_two(system, ids[number // 2], ids[-1 - number // 2])
+
+        await offer(world, caller, book, rate=80, seconds=2)
+        world.loop.pause(frozen.process)
+        outcomes = await offer(world, caller, book, rate=80, seconds=6)
+        world.loop.resume(frozen.process)
+        return outcomes[::2]
+
+    outcomes = run(story, nodes=3)
+    assert set(names(outcomes)) == {"answered"}
+    assert max(each.took_s for each in outcomes) < 1
