@@ -17,7 +17,7 @@ Calls:
 - ``router``: carries out those decisions, and handles the replies.
 - ``incoming``: runs the calls that other nodes send to this node.
 - ``transit``: estimates how long those calls have waited on their way.
-- ``shedding``: lets new work wait on a busy node (``pace``, ``in_flight``), and refuses it in overload (``backlog``).
+- ``shedding``: lets new work wait on a busy node (``pace``, ``in_flight``), and refuses it in overload.
 - ``interfaces``: refuses a start beside a node whose calls have incompatible types.
 - ``messages``: the messages between regions.
 

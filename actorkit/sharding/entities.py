@@ -13,6 +13,7 @@ from contextvars import copy_context
 from heapq import nlargest
 from typing import Any, Final
 
+from actorkit._util.backlog import DEADLINE_SETTING
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import PerPartition
@@ -25,7 +26,6 @@ from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.warm_states import WarmStates
 from actorkit.sharding.activation_queue import ActivationQueue
-from actorkit.sharding.backlog import DEADLINE_SETTING
 from actorkit.sharding.hot_entities import LONG_QUEUE, SHORT_WAIT_S, HotEntities
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard

@@ -1,7 +1,7 @@
 """Refuses new calls to an entity that has fallen far behind, although its node keeps up. This module does no I/O.
 
 An entity that transactions keep holding serves fewer calls than its node could. Its queue costs the node nothing, so
-load shedding does not see it. The rule here is that of ``backlog.py``, applied to the calls as they arrive.
+load shedding does not see it. The rule here is that of ``_util/backlog.py``, applied to the calls as they arrive.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final, NamedTuple
 
+from actorkit._util.backlog import CALM_S, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.sharding.backlog import CALM_S, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
 
 LONG_QUEUE: Final = 16
 """An entity with fewer waiting calls is not overloaded, however long they wait."""

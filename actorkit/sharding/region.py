@@ -204,9 +204,14 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self.shedder = LoadShedder(
-            self._loop, name=str(node), start=self._start_late, waiting_max=settings.calls_max, strain=strain
+            self._loop,
+            name=str(node),
+            start=self._start_late,
+            waiting_max=settings.calls_max,
+            strain=strain,
+            refuses_transactions=lambda: self._coordinator.admission.is_overloaded,
         )
-        self._coordinator = Coordinator(
+        self._coordinator: Coordinator = Coordinator(
             services,
             self._deadlines,
             begin=self.begin,

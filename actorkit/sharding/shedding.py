@@ -5,7 +5,7 @@ goes first: calls in progress, later hops of transactions, messages, workflows, 
 
 A node becomes *busy* after a long turn of its event loop, or when most of its calls are slow. It stays so until nothing
 has had to wait for half a second. ``pace.py`` and ``in_flight.py`` decide how much work starts meanwhile, and
-``backlog.py`` which is refused. A node that is not busy looks only at a sample of its calls.
+``_util/backlog.py`` which is refused. A node that is not busy looks only at a sample of its calls.
 
 Three kinds of work wait apart. The more has been spent on a kind already, the sooner it starts:
 
@@ -25,11 +25,11 @@ from typing import Any, Final
 
 import structlog
 
+from actorkit._util.backlog import DEADLINE_SETTING, HOPELESS_SHARE, Backlog
 from actorkit._util.sockets import unread_s
 from actorkit._util.strain import Strain
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
-from actorkit.sharding.backlog import DEADLINE_SETTING, HOPELESS_SHARE, Backlog
 from actorkit.sharding.in_flight import InFlight, Round
 from actorkit.sharding.pace import SLOT_MIN_S, Pace
 
@@ -62,8 +62,12 @@ class LoadShedder:
         start: Callable[[Call[Any]], None],
         waiting_max: int,
         strain: Strain,
+        refuses_transactions: Callable[[], bool],
     ) -> None:
-        """``start`` routes a call that has waited. ``waiting_max`` limits each kind of work that waits."""
+        """``start`` routes a call that has waited. ``waiting_max`` limits each kind of work that waits.
+
+        ``refuses_transactions`` returns ``Admission.is_overloaded``.
+        """
         self._loop = loop
         self._name = name
         self._start = start
@@ -76,6 +80,7 @@ class LoadShedder:
         self._own_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._requests: Backlog[asyncio.Future[bool]] = Backlog(start=_start_request, refuse=_refuse_request)
         self._strain = strain
+        self._refuses_transactions = refuses_transactions
         self._in_flight = InFlight(strain.note_calls)
         self._limited: list[Backlog[Any]] = []
         """The backlogs for which the limit on calls in flight is tighter than the present slot's quota."""
@@ -171,6 +176,10 @@ class LoadShedder:
             call.future.add_done_callback(ended, context=self._context)
 
     def _call_ended(self, call: Call[Any], weight: int, its_round: Round | None, started_s: float, _: object) -> None:
+        if call.handler.kind.is_transaction and self._refuses_transactions():
+            # Their own queues limit them. If those waits lowered this limit too, the node would run too few calls.
+            self._in_flight.unanswered(weight, its_round, was_refused=False)
+            return
         if call.error_class in (Overloaded, Unavailable, OutcomeUnknown) or call.future.cancelled():
             self._in_flight.unanswered(weight, its_round, was_refused=call.error_class is Overloaded)
             return

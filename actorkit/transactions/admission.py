@@ -12,6 +12,10 @@ Little's law, each then takes about as long as the window, however many wait. Wh
 growing. The window gets longer as the loop gets idle. Attempts then wait for a slow journal or a failed node, and fewer
 of them would be no faster.
 
+Once a transaction has given up after a long wait, its queue is *overloaded*, and refuses new ones as they arrive, by
+the rule of ``_util/backlog.py``. Otherwise it would stay as long as the deadlines allow, and take long to drain. Load
+shedding cannot prevent that, because it looks at the median call, which may be no transaction.
+
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
 
@@ -25,6 +29,7 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
+from actorkit._util.backlog import CALM_S, OVERLOADED_SHARE, SIMILAR
 from actorkit.transactions.hops import HOLD_S
 
 if TYPE_CHECKING:
@@ -52,6 +57,10 @@ _BUSY_SHARE: Final = 0.5
 _IDLE_SHARE: Final = 0.1
 """Below this share, the window sets no limit."""
 _AT_BOTTLENECK_MAX: Final = 4
+_LONG_QUEUE: Final = 16
+"""A shorter queue refuses nothing, so that it evens out the arrivals."""
+_LONG_WAIT_SHARE: Final = 0.4
+"""A transaction that gives up sooner has lost most of its time elsewhere."""
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
 _WATCH_S: Final = 0.025
@@ -81,19 +90,51 @@ class Applicant(Protocol):
         """End the transaction if waiting has left it too little time for an attempt. Return True if it has ended."""
         ...
 
+    def patience_s(self) -> float:
+        """Return the whole time that its caller waits, or ``inf`` for work in progress, which is never refused."""
+        ...
+
+    def refuse(self, waiting: int) -> None:
+        """End the transaction, because too many others are waiting."""
+        ...
+
     def attempt(self, turn: Bottleneck) -> None:
         """Begin the attempt. When that has ended, in a later turn of the loop, pass ``turn`` to ``Admission.ended``."""
         ...
 
 
 class _Queue:
-    __slots__ = ("new", "old", "waiting")
+    __slots__ = ("_overloaded_within_s", "new", "old", "overloaded_until_s", "waiting")
 
     def __init__(self) -> None:
-        self.waiting: deque[Applicant] = deque()
+        self.waiting: deque[tuple[Applicant, float]] = deque()
+        """Each with the time at which it began to wait."""
         self.new: set[Applicant] = set()
         """The running attempts that were admitted since the last tick."""
         self.old: set[Applicant] = set()
+        self.overloaded_until_s = -inf
+        self._overloaded_within_s = 0.0
+        """While the queue is overloaded, the longest patience with which a transaction is refused."""
+
+    def note_given_up(self, applicant: Applicant, waited_s: float, now_s: float) -> None:
+        patience_s = applicant.patience_s()
+        if waited_s < _LONG_WAIT_SHARE * patience_s:
+            return
+        if now_s >= self.overloaded_until_s:
+            self._overloaded_within_s = 0.0
+        self._overloaded_within_s = max(self._overloaded_within_s, SIMILAR * patience_s)
+        self.overloaded_until_s = now_s + CALM_S
+
+    def refuses(self, applicant: Applicant, now_s: float) -> bool:
+        """Return whether to refuse a transaction that would have to wait. Each refusal prolongs the overload."""
+        if now_s >= self.overloaded_until_s or len(self.waiting) < _LONG_QUEUE:
+            return False
+        patience_s = applicant.patience_s()
+        _, oldest_since_s = self.waiting[0]
+        if patience_s > self._overloaded_within_s or now_s - oldest_since_s <= OVERLOADED_SHARE * patience_s:
+            return False
+        self.overloaded_until_s = now_s + CALM_S
+        return True
 
 
 class Admission:
@@ -127,10 +168,16 @@ class Admission:
         self._late: dict[Applicant, float] = {}
         """The attempts that count only against the window any more, each with the time at which that ends too."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
+        self._overloaded_until_s = -inf
         self._outages = outages
         self._is_ticking = self._is_watching = self._has_moved = False
         self.waiting = 0
         """The number of transactions that wait for their turn."""
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether any of the queues is overloaded."""
+        return self._loop.time() < self._overloaded_until_s
 
     def enter(self, applicant: Applicant) -> None:
         if self._outages.are_possible and (why := applicant.outage()):
@@ -145,7 +192,12 @@ class Admission:
             queue.new.add(applicant)
             applicant.attempt(turn)
             return
-        queue.waiting.append(applicant)
+        now_s = self._loop.time()
+        if queue.refuses(applicant, now_s):
+            self._note_failure(queue)
+            applicant.refuse(len(queue.waiting))
+            return
+        queue.waiting.append((applicant, now_s))
         self.waiting += 1
         self._keep_ticking()
 
@@ -200,10 +252,12 @@ class Admission:
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(turn, queue):
-            applicant = queue.waiting.popleft()
+            applicant, since_s = queue.waiting.popleft()
             self.waiting -= 1
             if applicant.gives_up(_NEEDED_PER_AVERAGE * self._average_s):
-                self._waits(inf)
+                now_s = self._loop.time()
+                queue.note_given_up(applicant, now_s - since_s, now_s)
+                self._note_failure(queue)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)
@@ -215,6 +269,10 @@ class Admission:
                 self.enter(applicant)
         if turn and not (queue.waiting or queue.new or queue.old):
             del self._queues[turn]
+
+    def _note_failure(self, queue: _Queue) -> None:
+        self._overloaded_until_s = max(self._overloaded_until_s, queue.overloaded_until_s)
+        self._waits(inf)
 
     def _keep_ticking(self) -> None:
         if self.waiting and not self._is_ticking:

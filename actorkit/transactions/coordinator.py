@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Final
 
+from actorkit._util.backlog import DEADLINE_SETTING
 from actorkit._util.backoff import backoff_s
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.spans import tracing
@@ -56,6 +58,7 @@ _POSTPONED_MIN_S: Final = 0.02
 _POSTPONED_MAX_S: Final = 1.0
 _HOLD_MAX_S: Final = 16.0
 _UNANSWERED_MAX: Final = 16_384
+_QUEUE: Final = "the queue of this node's transactions"
 
 
 class RepliesRemoved(OutcomeUnknown):
@@ -114,8 +117,7 @@ class Coordinator:
             )
         limit = services.settings.calls_max
         if self.admission.waiting >= limit:
-            what = "the queue of this node's transactions"
-            call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.calls_max"))
+            call.fail(Overloaded(_QUEUE, limit=limit, setting="PersistenceSettings.calls_max"))
         elif is_ready:
             self.admission.enter(_Transaction(self, call))
         else:
@@ -225,6 +227,15 @@ class _Transaction:
             return False
         self._fail(Unavailable(self._call.pid.id, "too many transactions were waiting until its deadline"))
         return True
+
+    def patience_s(self) -> float:
+        call = self._call
+        if not call.is_new_work or call.attempt > 1 or self._attempts:
+            return inf
+        return call.deadline - call.begun_s
+
+    def refuse(self, waiting: int) -> None:
+        self._call.fail(Overloaded(_QUEUE, limit=waiting, setting=DEADLINE_SETTING))
 
     def attempt(self, turn: Bottleneck) -> None:
         """Send the transaction to its first entity."""

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.sharding.backlog import Backlog
+from actorkit._util.backlog import Backlog
 from actorkit.sharding.transit import Transit
 
 pytestmark = pytest.mark.thorough

@@ -1,0 +1,145 @@
+"""A queue of transactions that has fallen behind refuses new ones early, and is short when the overload ends."""
+
+import asyncio
+
+import pytest
+
+from actorkit import Run, atomically, workflow
+from actorkit.errors import Overloaded
+from actorkit.persistence.calls import Call
+from tests.sharding.slow_world import Diary, Quote, names, offer, run
+
+pytestmark = pytest.mark.thorough
+
+CAPACITY = 100
+"""About the bookings per second that the node can finish. Each has three commands of 3 ms."""
+
+
+def commit_slowly(system, monkeypatch):
+    """Make a commit take several turns of the loop, as on PostgreSQL."""
+    append = system.store.append
+
+    async def append_later(batch):
+        for _ in range(4):
+            await asyncio.sleep(0)
+        await asyncio.sleep(0.01)
+        return await append(batch)
+
+    monkeypatch.setattr(system.store, "append", append_later)
+
+
+def booking(prefix, **options):
+    async def book(system, number):
+        await atomically(*(system.get(Diary, f"{prefix}-{number}-{night}").note(3) for night in range(3)), **options)
+
+    return book
+
+
+async def quick_call(system, number):
+    await system.get(Quote, f"quick-{number % 50}").price_quickly()
+
+
+@workflow(name="booking-in-an-overload")
+async def book_once(run: Run, number: int) -> None:
+    first, second = (run.get(Diary, f"run-{number}-{night}") for night in range(2))
+    await run.atomically(first.note(), second.note())
+
+
+def in_an_overload(monkeypatch, beside):
+    """Return the outcomes of an overload of bookings, of the bookings after it, and of ``beside(world, node)``."""
+
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        await offer(world, node, booking("before"), rate=0.7 * CAPACITY, seconds=2)
+        others = asyncio.ensure_future(beside(world, node))
+        load = asyncio.ensure_future(offer(world, node, booking("during"), rate=2 * CAPACITY, seconds=16))
+        await asyncio.sleep(16)
+        after = await offer(world, node, booking("after"), rate=0.7 * CAPACITY, seconds=8)
+        return await load, after, await others
+
+    return run(story, more_entities=[book_once.runs])
+
+
+@pytest.mark.verifies("P9")
+def test_transactions_are_refused_early_although_most_calls_are_quick(monkeypatch):
+    during, after, quick = in_an_overload(
+        monkeypatch, lambda world, node: offer(world, node, quick_call, rate=150, seconds=20)
+    )
+    second_half = [each for each in during if each.due_s >= 8]
+    assert set(names(second_half)) == {"answered", "Overloaded"}
+    assert max(each.took_s for each in second_half if each.name == "Overloaded") < 1
+    assert names(second_half)["answered"] / 8 > 0.8 * CAPACITY
+    assert set(names(quick)) == {"answered"}
+    recovered = [each for each in after if each.due_s >= 3]
+    assert set(names(recovered)) == {"answered"}
+    assert max(each.took_s for each in recovered) < 1
+
+
+def test_transactions_with_a_long_deadline_are_not_refused(monkeypatch):
+    async def beside(world, node):
+        quick = asyncio.ensure_future(offer(world, node, quick_call, rate=150, seconds=20))
+        patient = await offer(world, node, booking("patient", deadline_s=60), rate=2, seconds=16)
+        await quick
+        return patient
+
+    during, _, patient = in_an_overload(monkeypatch, beside)
+    assert "Overloaded" in names(during)
+    assert set(names(patient)) == {"answered"}
+
+
+@pytest.mark.pure
+def test_the_transactions_of_workflows_are_not_refused(monkeypatch):
+    refused = []
+    fail = Call.fail
+
+    def note_failure(call, error):
+        if isinstance(error, Overloaded) and call.handler.kind.is_transaction:
+            refused.append("a step" if call.fence else "a new call")
+        fail(call, error)
+
+    async def run_workflow(system, number):
+        started = system.get(book_once, str(number))
+        await started.start(number)
+        await started.result()
+
+    async def beside(world, node):
+        quick = asyncio.ensure_future(offer(world, node, quick_call, rate=150, seconds=20))
+        runs = await offer(world, node, run_workflow, rate=2, seconds=16)
+        await quick
+        return runs
+
+    monkeypatch.setattr(Call, "fail", note_failure)
+    _, _, runs = in_an_overload(monkeypatch, beside)
+    assert set(refused) == {"a new call"}
+    assert set(names(runs)) == {"answered"}
+
+
+def test_hasty_transactions_that_give_up_make_no_others_fail(monkeypatch):
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        await offer(world, node, booking("before"), rate=0.7 * CAPACITY, seconds=2)
+        hasty = asyncio.ensure_future(offer(world, node, booking("hasty", deadline_s=0.5), rate=4, seconds=3))
+        burst = await offer(world, node, booking("burst"), rate=2 * CAPACITY, seconds=2)
+        return await hasty, burst
+
+    hasty, burst = run(story)
+    assert "Unavailable" in names(hasty)
+    assert set(names(burst)) == {"answered"}
+
+
+def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkeypatch):
+    async def contend(system, number):
+        await atomically(system.get(Quote, "left").price_quickly(), system.get(Quote, "right").price_quickly())
+
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        contended = asyncio.ensure_future(offer(world, node, contend, rate=150, seconds=12))
+        unrelated = await offer(world, node, booking("unrelated"), rate=0.4 * CAPACITY, seconds=12)
+        return await contended, unrelated
+
+    contended, unrelated = run(story)
+    assert set(names(each for each in contended if each.due_s >= 6)) == {"answered", "Overloaded"}
+    assert set(names(unrelated)) == {"answered"}
