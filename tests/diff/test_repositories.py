@@ -9,6 +9,7 @@ import pytest
 
 from tests.diff.repository import Repository, rows
 from tests.docs.pages import PROJECT
+from tests.support.dates import distant_yearly_cron
 
 pytestmark = pytest.mark.slow
 
@@ -56,8 +57,8 @@ async def job(run: Run, tick: datetime) -> None:
     async with gate(run):
         await run.wait(str)
 
-async def fill(url):
-    async with ActorSystem(url, shards=2, schedules={"daily": Cron("0 0 1 1 *", "UTC").runs(job)}) as system:
+async def fill(url, cron):
+    async with ActorSystem(url, shards=2, schedules={"daily": Cron(cron, "UTC").runs(job)}) as system:
         await system.get(Payer, "ann").pay()
         await system.get(job, "one").start(datetime.now().astimezone())
         while (await system.get(job, "one").status()).phase != "waiting" or not await system.store.read_stream(
@@ -78,7 +79,7 @@ class Workspace(Repository):
         self.git("add", ".")
         self.git("commit", "-qm", "first")
         self.path = f"{PROJECT}{os.pathsep}{root / 'libs' / 'pricing'}"
-        fill = f"import asyncio, app; asyncio.run(app.fill({self.url!r}))"
+        fill = f"import asyncio, app; asyncio.run(app.fill({self.url!r}, {distant_yearly_cron()!r}))"
         environment = {**os.environ, "PYTHONPATH": self.path}
         subprocess.run([sys.executable, "-B", "-c", fill], cwd=root, env=environment, check=True, timeout=100)
 

@@ -34,6 +34,7 @@ from actorkit import (
 from actorkit.journal.standby import StandbyWatch
 from actorkit.projection import Projections, Table, key, on
 from actorkit.sharding.settings import ShardingSettings
+from tests.support.dates import distant_yearly_cron
 from tests.support.partitions import journal_in_schemas
 from tests.support.waiting import until
 
@@ -235,7 +236,7 @@ def new_nodes(request, tmp_path):
                     journal,
                     shards=4,
                     entities=[Ticker, ticking.runs],
-                    schedules={"yearly": Cron("@yearly").runs(ticking)},
+                    schedules={"yearly": Cron(distant_yearly_cron()).runs(ticking)},
                     listen="127.0.0.1:0",
                     operations="127.0.0.1:0",
                     # A node that has lost a task may be unable to hand off its shards.

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from actorkit.clock import SystemClock
 from actorkit.testing import given
 from examples import rate_limiter
 from examples.rate_limiter import limits
@@ -61,6 +62,10 @@ async def test_all_nodes_share_the_limits_and_a_crash_refills_only_the_bucket(si
 @pytest.mark.thorough
 async def test_the_program_prints_what_its_readme_shows(capsys, monkeypatch):
     monkeypatch.setattr(limits, "REQUESTS_PER_S", 1e-6)  # On a busy machine, a bucket would refill during a burst.
+    # A month that began between the two bursts would renew the quota.
+    ahead_us = SystemClock().wall_us() - int(datetime(2026, 1, 15, tzinfo=UTC).timestamp() * 1_000_000)
+    wall_us = SystemClock.wall_us
+    monkeypatch.setattr(SystemClock, "wall_us", lambda clock: wall_us(clock) - ahead_us)
     await main()
     readme = Path(rate_limiter.__file__).with_name("README.md").read_text()
     assert re.search(r"```text\n(.*?)```", readme, re.DOTALL)[1] in capsys.readouterr().out

@@ -26,6 +26,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.workflow.storage.entity import HANDLERS
 from tests.retention.kit import MovableClock, faults_of
+from tests.support.dates import distant_yearly_cron
 
 pytestmark = pytest.mark.thorough
 
@@ -108,7 +109,7 @@ async def test_late_calls_and_messages_leave_no_rows(tmp_path):
         await system.get(brief, "removed")()
         await system.get(waiting, "terminated").start()
         await system.get(waiting, "terminated").terminate()
-        await system.get(Schedule, "dropped").set(Cron("0 0 1 1 *").runs(yearly))
+        await system.get(Schedule, "dropped").set(Cron(distant_yearly_cron()).runs(yearly))
         await system.get(Schedule, "dropped").trigger()
         await system.get(Schedule, "dropped").set(None)
         await Debounce(brief, quiet=timedelta(days=1))(system, "doc")

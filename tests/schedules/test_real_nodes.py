@@ -20,12 +20,13 @@ from actorkit.schedules import read_schedule
 from tests.cli.processes import ACTORKIT, PROJECT, started
 from tests.compatibility.history import unpack_release
 from tests.schedules.old_node import sched_shared
+from tests.support.dates import distant_yearly_cron
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(240)]
 
 one = Limit("sched-one", total=Rule(at_once=1), each_key=Rule(per_second=100, burst=5))
-YEARLY = Cron("0 0 1 1 *", "Europe/Berlin")
+YEARLY = Cron(distant_yearly_cron(), "Europe/Berlin")
 
 
 @workflow

@@ -17,6 +17,7 @@ from actorkit.schedules import list_schedules, read_schedule
 from tests.compatibility.history import unpack_release
 from tests.schedules import released_node
 from tests.schedules.released_node import sched_released, schedules
+from tests.support.dates import distant_yearly_cron
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -72,7 +73,7 @@ async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_pa
 
 async def test_overrides_and_time_limits_wait_until_0_2_0_has_gone(tmp_path):
     release, url = unpack_release("0.2.0", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
-    timed = Cron("@yearly", timeout_s=60).runs(sched_released, "timed")
+    timed = Cron(distant_yearly_cron(), timeout_s=60).runs(sched_released, "timed")
     system = ActorSystem(url, schedules={"timed": timed})
     names = [f"released-{n}" for n in range(8)]  # Some are on each node.
 
