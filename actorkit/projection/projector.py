@@ -89,6 +89,8 @@ class Projector:
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
         self._tasks = Tasks(f"actorkit.projection.{output.name}", log_crash)
+        self._asking = Tasks(f"actorkit.projection.{output.name}.progress", lambda _task, _error: None)
+        """Owns ``_asked``. Its errors go to the callers that wait for it."""
 
     def start(self) -> None:
         """Projects until ``close`` is called."""
@@ -116,8 +118,8 @@ class Projector:
             self.health.gauges.close()
             self._source.close()
             self._reader.close()
-            if self._asked is not None:
-                self._asked.cancel()
+            # The read must end here. If the event loop's end cancels it again, aiosqlite can wait forever.
+            await self._asking.close()
 
     async def _repeat(self, work: Callable[[], Awaitable[None]], every_s: float, first_s: float = 0) -> None:
         await asyncio.sleep(first_s)
@@ -460,7 +462,7 @@ class Projector:
     async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
         """Reads the positions and the dead letters, once for all concurrent callers."""
         if self._asked is None or self._asked.done():
-            self._asked = asyncio.create_task(self._ask())
+            self._asked = self._asking.begin(self._ask())
         return await asyncio.shield(self._asked)
 
     async def _ask(self) -> tuple[dict[int, int], dict[str, int]]:

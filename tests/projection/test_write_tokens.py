@@ -10,6 +10,7 @@ from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
+from actorkit.projection.progress import Progress
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
@@ -142,6 +143,27 @@ async def test_a_cursor_from_before_a_loss_of_commits_does_not_pass_for_progress
             await system.get(Pool, "a").reserve(1)
         with pytest.raises(TimeoutError):
             await reports.caught_up(Occupancy, written.token, deadline_s=0.3)
+
+
+async def test_closing_waits_for_the_read_of_a_caller_that_has_given_up(tmp_path, monkeypatch):
+    """If the end of the event loop interrupts the cleanup of a cancelled read on SQLite, ``asyncio.run`` can hang."""
+    reads = []
+
+    async def slow_read(progress, db):
+        reads.append(asyncio.current_task())
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.2)
+
+    async with ActorSystem("memory://", shards=1) as system:
+        async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy]) as reports:
+            monkeypatch.setattr(Progress, "positions", slow_read)
+            caller = asyncio.create_task(reports.caught_up(Occupancy))
+            await until(lambda: reads)
+            caller.cancel()
+            await asyncio.wait([caller])
+        assert all(read.done() for read in reads)
 
 
 @workflow(name="projected.booking")
