@@ -22,8 +22,6 @@ from examples.capacity_service.http.tokens import decode_writes
 from tests.capacity_service.service import Client, Reply, serving, settings
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.thorough
-
 
 def item(pool_id: str = "p", **members: Any) -> dict[str, Any]:
     return {"pool_id": pool_id, **members}
@@ -67,6 +65,7 @@ async def test_each_item_succeeds_or_fails_alone(service: Client) -> None:
     assert [pool["remaining"] for pool in shown.body["pools"]] == [1, 0]
 
 
+@pytest.mark.thorough
 async def test_a_batch_gets_the_answers_of_single_requests(service: Client, tmp_path: Path, sim_seed: int) -> None:
     random = Random(sim_seed)
     items = []
@@ -86,6 +85,7 @@ async def test_a_batch_gets_the_answers_of_single_requests(service: Client, tmp_
             assert result == {"status": single.status, "body": single.body}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("hold", [{}, {"hold_s": 600}])
 async def test_an_items_key_is_the_key_of_a_single_request(service: Client, hold: dict[str, Any]) -> None:
     await service.pool()
@@ -97,6 +97,7 @@ async def test_an_items_key_is_the_key_of_a_single_request(service: Client, hold
     assert await reserved(service) == 2
 
 
+@pytest.mark.thorough
 async def test_the_requests_key_repeats_all_items_and_refuses_a_part_of_them(tmp_path: Path) -> None:
     items = [item(), item(), item(hold_s=600), item()]
     async with serving(settings(tmp_path)) as service:
@@ -112,6 +113,7 @@ async def test_the_requests_key_repeats_all_items_and_refuses_a_part_of_them(tmp
         assert await reserved(service) == 3
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("count", [1, 2])
 async def test_the_requests_key_with_more_items_reserves_none_of_them_twice(service: Client, count: int) -> None:
     await service.pool()
@@ -122,12 +124,14 @@ async def test_the_requests_key_with_more_items_reserves_none_of_them_twice(serv
     assert await reserved(service) == count + 1
 
 
+@pytest.mark.thorough
 async def test_items_with_both_kinds_of_key_run_in_order(service: Client) -> None:
     await service.pool()
     reply = await each(service, item(idempotency_key="a"), item(), item(idempotency_key="b"), item(), key="k")
     assert [body["version"] for body in bodies(reply)] == [2, 3, 4, 5]
 
 
+@pytest.mark.thorough
 async def test_a_repeated_request_completes_the_items_behind_one_that_timed_out(service: Client) -> None:
     await service.pool()
     with commits_held(service), mock.patch.object(ActorSystem, "admit", return_value=0.3):
@@ -137,6 +141,7 @@ async def test_a_repeated_request_completes_the_items_behind_one_that_timed_out(
     assert await reserved(service) == 2
 
 
+@pytest.mark.thorough
 async def test_an_invalid_item_fails_alone(service: Client) -> None:
     await service.pool()
     wrong: list[Any] = [item(quantity=0), item(other=1), item(".."), {}, None, 7]
@@ -148,6 +153,7 @@ async def test_an_invalid_item_fails_alone(service: Client) -> None:
     assert (await service.post("availability", {}, token=none_valid.token)).body["pools"][0]["remaining"] == 8
 
 
+@pytest.mark.thorough
 async def test_an_invalid_request_reserves_nothing(service: Client) -> None:
     await service.pool()
     assert (await service.post("reserve-each", b'{"reservations": [{"pool_id": "p"}, {]}')).problem == "invalid-request"
@@ -156,6 +162,7 @@ async def test_an_invalid_request_reserves_nothing(service: Client) -> None:
     assert await reserved(service) == 0
 
 
+@pytest.mark.thorough
 async def test_items_count_as_requests_in_progress_and_outlive_their_client(service: Client) -> None:
     await service.pool()
     with mock.patch.object(routes, "REQUESTS_MAX", 4):
@@ -170,6 +177,7 @@ async def test_items_count_as_requests_in_progress_and_outlive_their_client(serv
         assert statuses(await each(service, *[item()] * 4)) == [200] * 4
 
 
+@pytest.mark.thorough
 async def test_load_shedding_counts_every_item_and_refuses_the_whole_request(service: Client) -> None:
     await service.pool()
     with mock.patch.object(
@@ -180,6 +188,7 @@ async def test_load_shedding_counts_every_item_and_refuses_the_whole_request(ser
     assert await reserved(service) == 0
 
 
+@pytest.mark.thorough
 async def test_a_limit_of_a_pool_refuses_only_the_items_beyond_it(tmp_path: Path) -> None:
     async with serving(settings(tmp_path, keys_max=2)) as service:
         await service.pool()
@@ -188,6 +197,7 @@ async def test_a_limit_of_a_pool_refuses_only_the_items_beyond_it(tmp_path: Path
         assert int(reply.headers["Retry-After"]) >= 1
 
 
+@pytest.mark.thorough
 async def test_items_that_time_out_hide_no_other_result(service: Client) -> None:
     await service.pool()
     await service.pool("q", 0)
@@ -199,12 +209,14 @@ async def test_items_that_time_out_hide_no_other_result(service: Client) -> None
     assert await reserved(service) == 2
 
 
+@pytest.mark.thorough
 async def test_beside_an_older_release_only_the_holds_are_refused(service: Client) -> None:
     await service.pool()
     with mock.patch.object(routes.Calls, "check_upgraded", side_effect=Problem(503, "unavailable", "older")):
         assert statuses(await each(service, item(), item(hold_s=60), item())) == [200, 503, 200]
 
 
+@pytest.mark.thorough
 async def test_the_token_of_the_largest_request_shows_every_item_on_both_nodes(tmp_path: Path) -> None:
     ids = [f"{number:0128}" for number in range(EACH_MAX)]
     async with serving(settings(tmp_path)) as first, serving(settings(tmp_path, name="n2")) as second:

@@ -18,8 +18,6 @@ from tests.http.servers import client_of, ids, next_page, on_both, problem, stre
 from tests.http.shop import Cart, Row, shop_api
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.slow
-
 
 async def fill(http):
     for id, user, item, count in [
@@ -67,6 +65,7 @@ async def test_a_page_has_conditions_an_order_and_a_cursor(http):
     }
 
 
+@pytest.mark.slow
 @on_both
 async def test_invalid_parameters_are_refused(http):
     await fill(http)
@@ -81,6 +80,7 @@ async def test_invalid_parameters_are_refused(http):
     assert problem(await http.get("/cart/rows?cursor=x", headers={"Accept": "text/event-stream"}))[0] == 400
 
 
+@pytest.mark.slow
 async def test_a_client_can_narrow_the_forced_conditions_but_not_widen_them(serve):
     http = await serve(authorize=own_rows)
     await fill(http)
@@ -91,6 +91,7 @@ async def test_a_client_can_narrow_the_forced_conditions_but_not_widen_them(serv
     assert ids((await http.get("/cart/rows?items=fig")).json()) == ["a"]
 
 
+@pytest.mark.slow
 async def test_a_forced_condition_never_fails_open(serve):
     forced = [{"owner": None}, {"labels": {}}, {"price": before(None)}, {"onwer": "ann"}, {"price": "high"}]
     forced += [{"labels": {"fig": None}}, {"items": []}, {"items": ()}]
@@ -102,6 +103,7 @@ async def test_a_forced_condition_never_fails_open(serve):
     assert ids((await http.get("/cart/rows")).json()) == []
 
 
+@pytest.mark.slow
 async def test_a_view_that_is_behind_or_loading_asks_for_a_retry(http, system, monkeypatch):
     async def time_out(self, token, deadline_s):
         raise TimeoutError
@@ -114,6 +116,7 @@ async def test_a_view_that_is_behind_or_loading_asks_for_a_retry(http, system, m
     assert problem(await http.get("/cart/rows")) == (503, "unavailable")
 
 
+@pytest.mark.slow
 async def test_a_token_does_not_reveal_which_entity_of_another_user_has_no_value(serve, tmp_path, monkeypatch):
     def row_unless_of_bob(owner, *fields):
         if owner == "bob":
@@ -136,6 +139,7 @@ async def test_a_token_does_not_reveal_which_entity_of_another_user_has_no_value
             assert (await http.get("/cart/rows", headers={"X-Consistency-Token": token})).json() == expected
 
 
+@pytest.mark.slow
 async def test_a_page_and_a_stream_say_whether_the_view_is_incomplete(serve, monkeypatch):
     http = await serve(settings=ApiSettings(heartbeat_s=0.01))
     monkeypatch.setattr(View, "incomplete", "a value cannot be decoded")
@@ -154,6 +158,7 @@ class Seen:
 online = Presence("online", Seen, indexes=[by("room")])
 
 
+@pytest.mark.slow
 async def test_a_presence_is_served_like_a_view(serve, system):
     def authorize(call):
         return Allow("ann", {"room": "lobby"} if call.target is online else None)
@@ -170,6 +175,7 @@ async def test_a_presence_is_served_like_a_view(serve, system):
         assert ids(await next_page(lines)) == []
 
 
+@pytest.mark.slow
 async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
     http = await serve(authorize=own_rows, settings=ApiSettings(heartbeat_s=0.01))
     async with stream(http, "/cart/rows?order_by=-itemCount") as (response, lines):
@@ -182,6 +188,7 @@ async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
             assert shown == ["a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "later", [None, Allow("bob", {"owner": one_of(["ann", "cy"])}), Allow("ann")], ids=["denied", "user", "only"]
 )
@@ -194,6 +201,7 @@ async def test_a_stream_ends_when_its_authorization_changes(serve, later):
     assert answers == []
 
 
+@pytest.mark.slow
 @on_both
 async def test_a_stream_ends_with_its_lifetime(serve):
     http = await serve(settings=ApiSettings(stream_lifetime_s=0.02))
@@ -202,6 +210,7 @@ async def test_a_stream_ends_with_its_lifetime(serve):
         assert await next_page(lines) is None
 
 
+@pytest.mark.slow
 async def test_a_stream_ends_with_its_system(http, system):
     async with stream(http, "/cart/rows") as (_, lines):
         assert await next_page(lines)
@@ -209,6 +218,7 @@ async def test_a_stream_ends_with_its_system(http, system):
         assert await next_page(lines) is None
 
 
+@pytest.mark.slow
 @on_both
 async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(serve, monkeypatch):
     monkeypatch.setattr(aiohttp_app, "POLL_S", 0.01)
@@ -228,6 +238,7 @@ async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(se
     await until(lambda: is_admitted("ann"))
 
 
+@pytest.mark.slow
 @on_both
 async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, system):
     kinds = []
@@ -249,6 +260,7 @@ async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, syst
         assert (await result).status_code == 202
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "server", [with_aiohttp, partial(with_uvicorn, timeout_graceful_shutdown=0.1)], ids=["aiohttp", "uvicorn"]
 )
@@ -268,6 +280,7 @@ async def test_a_client_that_does_not_read_loses_its_stream_and_does_not_keep_th
             await until(lambda: not answers and not api._streams._by_user)
 
 
+@pytest.mark.slow
 @on_both
 async def test_the_tokens_of_overlapping_writes_all_count_in_one_header_or_in_several(http):
     puts = await asyncio.gather(*(http.post(f"/cart/{id}/put", json={"item": "fig"}) for id in "ab"))
@@ -279,6 +292,7 @@ async def test_the_tokens_of_overlapping_writes_all_count_in_one_header_or_in_se
         assert again.headers["X-Consistency-Token"] == writes(*tokens).token
 
 
+@pytest.mark.slow
 async def test_two_nodes_share_retries_tokens_and_cursors(serve, tmp_path):
     url = f"sqlite:///{tmp_path}/shop.db"
     async with ActorSystem(url, shards=8) as one, ActorSystem(url, shards=8) as other:

@@ -22,8 +22,6 @@ from tests.sharding.slow_world import (
     run,
 )
 
-pytestmark = pytest.mark.thorough
-
 
 def leave_under_load(**sharding):
     """Return the longest wait of a call to a large entity while its owner leaves, and the seconds of that leave."""
@@ -54,24 +52,28 @@ def test_calls_hardly_wait_for_a_large_entity_that_moves():
     assert left_s > RECOVERY_S
 
 
+@pytest.mark.thorough
 def test_without_a_warm_up_calls_wait_for_the_whole_recovery():
     waited_s, left_s = leave_under_load(handoff_warm_up_s=0)
     assert waited_s > RECOVERY_S
     assert left_s < 1
 
 
+@pytest.mark.thorough
 def test_a_node_of_an_earlier_release_gets_a_plain_hand_off(monkeypatch):
     monkeypatch.setattr(Since, "WARM_UP", 1_000)
     _, left_s = leave_under_load()
     assert left_s < 1
 
 
+@pytest.mark.thorough
 def test_after_the_time_limit_the_shard_moves_and_the_activation_continues_the_load():
     waited_s, left_s = leave_under_load(handoff_warm_up_s=1.5)
     assert 1.5 < left_s < RECOVERY_S
     assert waited_s < RECOVERY_S - 0.5
 
 
+@pytest.mark.thorough
 def test_a_leave_ends_soon_if_the_next_owner_dies_during_the_warm_up():
     async def story(world):
         leaving, *others = world.nodes
@@ -103,6 +105,7 @@ def passivate(system):
         system.region.memory.remove(entity)
 
 
+@pytest.mark.thorough
 def test_a_warm_state_gets_the_later_events_and_a_deletion():
     async def change(system):
         for id in "ab":
@@ -119,6 +122,7 @@ def test_a_warm_state_gets_the_later_events_and_a_deletion():
     run(lambda world: on(world, world.nodes[0], change))
 
 
+@pytest.mark.thorough
 def test_a_warm_state_of_another_history_is_not_used():
     async def restore(system):
         await system.get(Diary, "a").note(5)
@@ -133,6 +137,7 @@ def test_a_warm_state_of_another_history_is_not_used():
     assert run(lambda world: on(world, world.nodes[0], restore)) == 5
 
 
+@pytest.mark.thorough
 def test_the_largest_states_are_loaded_within_the_memory_limit_and_unused_ones_are_dropped():
     async def fill_memory(system):
         sizes = {"small": 10_000, "largest": 60_000, "large": 35_000}
@@ -150,6 +155,7 @@ def test_the_largest_states_are_loaded_within_the_memory_limit_and_unused_ones_a
     run(lambda world: on(world, world.nodes[0], fill_memory), settings=settings)
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P8")
 def test_calls_hardly_wait_if_the_next_owner_leaves_too():
     async def story(world):
@@ -170,6 +176,7 @@ def test_calls_hardly_wait_if_the_next_owner_leaves_too():
     assert max(each.took_s for each in outcomes) < RECOVERY_S / 2
 
 
+@pytest.mark.thorough
 def test_the_warm_up_of_a_joining_node_begins_when_it_has_its_views(monkeypatch):
     async def story(world):
         staying, joining = world.nodes
@@ -189,6 +196,7 @@ def test_the_warm_up_of_a_joining_node_begins_when_it_has_its_views(monkeypatch)
     run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=ShardingSettings(handoff_warm_up_s=6)))
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P8")
 def test_a_node_stops_loading_an_entity_that_now_goes_to_a_joining_node():
     async def story(world):

@@ -13,8 +13,6 @@ from actorkit.projection.verifying import verify_table
 from tests.state_actor.kit import Count, Counter, trimmed
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.thorough
-
 
 class Totals(Table, name="state_totals"):
     id: str = key()
@@ -45,6 +43,7 @@ async def rows(projections, table):
         return sorted(map(tuple, await db.execute(sa.text(f"SELECT * FROM {table.table_name}"))))
 
 
+@pytest.mark.thorough
 @pytest.mark.asyncio
 async def test_a_table_has_the_latest_states_whichever_it_has_seen(database, tmp_path, no_delay):
     url = f"sqlite:///{tmp_path}/tables.db"
@@ -88,6 +87,7 @@ async def test_a_later_state_resolves_a_dead_letter(tmp_path, no_delay):
         assert [each for each in logs if each["log_level"] == "error"] == []
 
 
+@pytest.mark.thorough
 def test_whatever_needs_every_state_is_refused():
     with pytest.raises(DeclarationError, match="row for each version"):
 
