@@ -2,7 +2,6 @@
 
 import json
 import os
-import socket
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.processes.ports import free_port
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
@@ -28,9 +28,7 @@ def environment(directory, **variables):
 @contextmanager
 def service(directory, word_delay_s):
     """Yields a client. Leaving the block kills the process with SIGKILL."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     env = environment(directory, PORT=str(port), AGENT_WORD_DELAY_S=str(word_delay_s))
     with (directory / "log").open("a") as log:
         process = subprocess.Popen(

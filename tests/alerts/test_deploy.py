@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +15,7 @@ import yaml
 
 from tests.alerts.compose import NODES, SERVICES, answer, running
 from tests.alerts.prometheus import DEPLOY, RULES, program, promtool, rules
+from tests.processes.ports import free_port
 from tests.support.waiting import until
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
@@ -120,9 +120,7 @@ async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform
         job |= {"static_configs": [{"targets": [target]}], "scrape_interval": "2s"}
         file.write_text(yaml.safe_dump(config))
         log = tmp_path / "prometheus.log"
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            web = f"127.0.0.1:{free.getsockname()[1]}"
+        web = f"127.0.0.1:{free_port()}"
         options = f"--config.file={file}", f"--storage.tsdb.path={tmp_path}/data", f"--web.listen-address={web}"
         with running([prometheus, *options], log) as server:
 

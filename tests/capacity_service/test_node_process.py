@@ -22,6 +22,7 @@ from click.testing import CliRunner
 from actorkit.cli.main import main
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import PROJECT, spawn
+from tests.processes.ports import free_port
 
 pytestmark = pytest.mark.slow
 
@@ -46,11 +47,6 @@ async def run(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None) 
             process.kill()
     assert process.returncode is not None
     return Ended(process.returncode, out.decode(), err.decode())
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return int(free.getsockname()[1])
 
 
 def databases(directory: Path) -> list[Path]:

@@ -14,8 +14,9 @@ from actorkit.remoting import Connected, Disconnected, RemotingSettings, Unreach
 from actorkit.remoting.handshake import Hello, encode
 from actorkit.wire import FrameKind, Sealer
 from actorkit.wire.frames import handshake_frame
+from tests.processes.ports import free_port
 from tests.remoting.nodes import SECRET, Note
-from tests.remoting.sockets import SocketNode, free_port, knocking, started
+from tests.remoting.sockets import SocketNode, knocking, started
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.dependency("aiohttp")
