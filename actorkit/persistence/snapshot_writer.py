@@ -51,7 +51,7 @@ class Rebuild(NamedTuple):
     """The time of the event loop until which ``make`` is put off."""
 
 
-class _Queue:
+class _SnapshotQueue:
     """The snapshots that wait for one partition, and the task that stores them."""
 
     def __init__(self) -> None:
@@ -74,8 +74,8 @@ class SnapshotWriter:
         self._tasks = Tasks("actorkit.snapshots", log_crash)
         self._keep = keep
         self._waiting_max = waiting_max
-        self._queues = PerPartition(store, lambda _: _Queue())
-        self._rebuilds = PerPartition(store, lambda _: _Queue())
+        self._queues = PerPartition(store, lambda _: _SnapshotQueue())
+        self._rebuilds = PerPartition(store, lambda _: _SnapshotQueue())
         """Separate queues, so that small snapshots do not wait for large ones."""
         self._logged: set[tuple[str, str]] = set()
         self.saved = 0
@@ -159,7 +159,7 @@ class SnapshotWriter:
             queue.waiting.clear()
         await self._tasks.close()
 
-    async def _save(self, queue: _Queue, snapshot: StoredSnapshot | Rebuild) -> None:
+    async def _save(self, queue: _SnapshotQueue, snapshot: StoredSnapshot | Rebuild) -> None:
         queue.saving = snapshot.stream
         queue.is_discarded = False
         try:
@@ -180,7 +180,7 @@ class SnapshotWriter:
             await self._store.delete_snapshots(snapshot.stream)
         self.saved += 1
 
-    async def _save_all(self, queue: _Queue) -> None:
+    async def _save_all(self, queue: _SnapshotQueue) -> None:
         loop = asyncio.get_running_loop()
         try:
             while queue.waiting:

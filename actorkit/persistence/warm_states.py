@@ -32,7 +32,7 @@ _KEPT_S: Final = 120.0
 
 
 @dataclass(eq=False)
-class _Load:
+class _WarmLoad:
     entity_type: EntityType
     stream: str
     size_bytes: int
@@ -55,8 +55,8 @@ class WarmStates:
         self._services = services
         self._max_bytes = max_bytes
         self._used_bytes = 0
-        self._queued: dict[str, _Load] = {}
-        self._begun: dict[str, _Load] = {}
+        self._queued: dict[str, _WarmLoad] = {}
+        self._begun: dict[str, _WarmLoad] = {}
         """The states that are being loaded or are kept. They count as used memory."""
         self._loaders = 0
 
@@ -69,7 +69,7 @@ class WarmStates:
         """Have a state loaded, unless it is here already. Return an event that is set when there is no more to do."""
         load = self._begun.get(stream) or self._queued.get(stream)
         if load is None:
-            load = _Load(entity_type, stream, size_bytes)
+            load = _WarmLoad(entity_type, stream, size_bytes)
             self._queued[stream] = load
             if self._loaders < _LOADS_MAX:
                 self._loaders += 1
@@ -125,7 +125,7 @@ class WarmStates:
         finally:
             self._loaders -= 1
 
-    async def _load(self, load: _Load) -> None:
+    async def _load(self, load: _WarmLoad) -> None:
         services = self._services
         self._begun[load.stream] = load
         self._count_bytes(load.size_bytes)
@@ -159,7 +159,7 @@ class WarmStates:
             return b""
         return event_digest(events[0])
 
-    def _forget(self, load: _Load) -> None:
+    def _forget(self, load: _WarmLoad) -> None:
         # The activation changes the state, so no second one may get it.
         load.recovery = None
         if load.expiry is not None:

@@ -43,7 +43,7 @@ _TURN_S: Final = 0.001
 """The pause between two slices of work, which leaves time for commands and heartbeats."""
 
 
-class _Table(LwwMap[Any]):
+class _PresenceMap(LwwMap[Any]):
     """The entries of one presence. The protocol picks the winning write, so this map keeps no versions of its own."""
 
     def __init__(
@@ -109,7 +109,7 @@ class PresenceHost:
         self._remoting = remoting
         self._settings = settings
         self._loop = asyncio.get_running_loop()
-        self._tables: dict[str, _Table] = {}
+        self._tables: dict[str, _PresenceMap] = {}
         self._filling: set[str] = set()
         """The presences whose entries from before their first use are still being decoded."""
         self._incarnation = cluster.myself.node
@@ -137,7 +137,7 @@ class PresenceHost:
                     f"The presence {name!r} is one more than the {_NAMES_MAX} that a node can use. Declare one "
                     "presence for all rooms or users, and tell them apart by an indexed field."
                 )
-            table = self._tables[name] = _Table(type, decode, indexed, self._settings)
+            table = self._tables[name] = _PresenceMap(type, decode, indexed, self._settings)
             if self._is_closed:
                 table.close()
             self.state.show_all(name)
@@ -218,7 +218,7 @@ class PresenceHost:
                 return f"The entries of the node at {address} have not arrived."
         return None
 
-    def _incomplete(self, table: _Table) -> str | None:
+    def _incomplete(self, table: _PresenceMap) -> str | None:
         if missing := self._missing_peer():
             return missing
         if self.state.backlog:

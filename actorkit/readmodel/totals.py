@@ -180,7 +180,7 @@ class _Total:
         self._field = field
         self.scanned = scanned
         self.position = position
-        self._groups: dict[Any, _Group] = {}
+        self._groups: dict[Any, _Subtotal] = {}
         self._touched: list[Any] = []
         self.results: dict[Any, Any] = {}
         """The results as of the last ``finish``. The groups have the same order on each node."""
@@ -191,7 +191,7 @@ class _Total:
         """Add some entries, whose keys are given by group. With a ``sign`` of -1, take them out."""
         field = self._field
         for term, keys in groups.items():
-            group = self._groups.setdefault(term, _Group(field))
+            group = self._groups.setdefault(term, _Subtotal(field))
             if not group.is_touched:
                 group.is_touched = True
                 self._touched.append(term)
@@ -244,7 +244,7 @@ class _Total:
                 yield
 
 
-class _Group(msgspec.Struct, gc=False):
+class _Subtotal(msgspec.Struct, gc=False):
     """A count and an exact sum. A value that is taken out leaves no trace, not even in the type or decimal places.
 
     It holds no dict or nested tuple, because a million of those would cause full garbage collections.

@@ -41,7 +41,7 @@ _HERE: Final = ""
 
 
 @dataclass(eq=False, slots=True)
-class _Feed:
+class _EntityFeed:
     """One entity that readers on this node follow."""
 
     stream: str
@@ -71,7 +71,7 @@ class _ShardFeeds:
 
     The address is ``_HERE`` if this node is the owner. The value is ``None`` if no owner can send notifications.
     """
-    feeds: dict[str, _Feed]
+    feeds: dict[str, _EntityFeed]
 
 
 class EventFeeds:
@@ -84,9 +84,9 @@ class EventFeeds:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._subscribers = Subscribers(remoting, limit=settings.followed_max_entities)
-        self._feeds: dict[str, _Feed] = {}
+        self._feeds: dict[str, _EntityFeed] = {}
         """The followed entities by stream name, ordered so that the first is the next to be polled."""
-        self._unconfirmed: dict[str, _Feed] = {}
+        self._unconfirmed: dict[str, _EntityFeed] = {}
         self._shards: dict[int, _ShardFeeds] = {}
         self._polls_due = 0.0
         self._reading = PerPartition(journal, lambda _: asyncio.Semaphore(_READS_MAX))
@@ -145,7 +145,7 @@ class EventFeeds:
 
     # ---------------------------------------------------------------------------------------------------- reading
 
-    async def _page(self, feed: _Feed, after: int) -> list[Recorded]:
+    async def _page(self, feed: _EntityFeed, after: int) -> list[Recorded]:
         key = after, feed.changes
         if key not in feed.reads:
 
@@ -159,7 +159,7 @@ class EventFeeds:
             feed.reads[key].add_done_callback(forget)
         return await asyncio.shield(feed.reads[key])
 
-    async def _read(self, feed: _Feed, after: int) -> list[Recorded]:
+    async def _read(self, feed: _EntityFeed, after: int) -> list[Recorded]:
         """Read a page of the entity's events. Retry during a journal outage, for as long as the entity has readers."""
         while True:
             async with self._reading.of_shard(feed.shard.number):
@@ -172,7 +172,7 @@ class EventFeeds:
 
     # ---------------------------------------------------------------------------------------------- subscriptions
 
-    def _join(self, stream: str) -> _Feed:
+    def _join(self, stream: str) -> _EntityFeed:
         feed = self._feeds.get(stream)
         if feed is None:
             limit = self._settings.followed_max_entities
@@ -180,7 +180,7 @@ class EventFeeds:
                 setting = "ShardingSettings.followed_max_entities"
                 raise Overloaded("the set of entities that this node follows", limit=limit, setting=setting)
             shard = self._region.shard_of(stream)
-            feed = self._feeds[stream] = _Feed(stream, shard)
+            feed = self._feeds[stream] = _EntityFeed(stream, shard)
             group = self._shards.setdefault(shard.number, _ShardFeeds(self._owner(shard), {}))
             group.feeds[stream] = feed
             self._subscribe(group, [feed])
@@ -189,7 +189,7 @@ class EventFeeds:
         feed.readers += 1
         return feed
 
-    def _leave(self, feed: _Feed) -> None:
+    def _leave(self, feed: _EntityFeed) -> None:
         feed.readers -= 1
         if not feed.readers:
             group = self._shards[feed.shard.number]
@@ -210,7 +210,7 @@ class EventFeeds:
             return None
         return peer.address, shard.owner_tenure
 
-    def _subscribe(self, group: _ShardFeeds, feeds: Sequence[_Feed]) -> None:
+    def _subscribe(self, group: _ShardFeeds, feeds: Sequence[_EntityFeed]) -> None:
         for feed in feeds:
             if group.owner is not None and group.owner[0] == _HERE:
                 self._unconfirmed.pop(feed.stream, None)
@@ -262,7 +262,7 @@ class EventFeeds:
             self._tick_later()
 
 
-def _rotate(feeds: dict[str, _Feed], count: int) -> Iterable[_Feed]:
+def _rotate(feeds: dict[str, _EntityFeed], count: int) -> Iterable[_EntityFeed]:
     """Move the first ``count`` feeds to the end of the dict, and return them."""
     first = list(islice(feeds.values(), count))
     for feed in first:

@@ -30,7 +30,7 @@ machine they do so without reaching level 1.
 _KNOWN_MAX: Final = 4096
 
 
-class _Load(msgspec.Struct, gc=False):
+class _Usage(msgspec.Struct, gc=False):
     """The use of one entity in one window of time."""
 
     first_version: int
@@ -45,8 +45,8 @@ class Loads:
     """Measures the load of this node's entities that take part in transactions. It keeps two seconds of data."""
 
     def __init__(self) -> None:
-        self._present: dict[str, _Load] = {}
-        self._previous: dict[str, _Load] = {}
+        self._present: dict[str, _Usage] = {}
+        self._previous: dict[str, _Usage] = {}
         self._until_s = float("-inf")
         self._adopts_until_s = float("-inf")
 
@@ -77,7 +77,7 @@ class Loads:
             self._until_s = now_s + _WINDOW_S
         load = self._present.get(stream)
         if load is None:
-            load = self._present[stream] = _Load(version)
+            load = self._present[stream] = _Usage(version)
             before = self._previous.get(stream)
             if before is not None:
                 # A load near the border of two levels must not change the order every second.

@@ -316,7 +316,7 @@ class UndoLog:
         field = self.unordered_field(target)
         if not field:
             return False
-        stored = _Probe(key).member_of(target)
+        stored = _KeyFinder(key).member_of(target)
         if stored is _MISSING:
             return False
         self.displaced |= {field}
@@ -348,7 +348,7 @@ class UndoLog:
             return True
         removes = method in ("discard", "remove", "difference_update", "__isub__")
         if removes and isinstance(elements, Collection):
-            members = [_Probe(each).member_of(target) for each in elements if each in target]
+            members = [_KeyFinder(each).member_of(target) for each in elements if each in target]
             if all(each is not _MISSING for each in members):
                 self._add(target.update, members)
                 return True
@@ -390,7 +390,7 @@ class _Items:
         del self._target[key]
 
 
-class _Probe:
+class _KeyFinder:
     """Finds the key or member that equals a value. It may be of another type, as ``1.0`` is for ``1``."""
 
     __slots__ = ("_found", "_value")
