@@ -2,6 +2,9 @@ import pytest
 
 from actorkit.retention import latest_states
 from tests.retention.conftest import database  # noqa: F401
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.core)
 
 
 @pytest.fixture
