@@ -13,7 +13,7 @@ from tests.replication.kit import cli
 from tests.support.tiers import slow
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 @pytest.fixture(autouse=True)
@@ -61,6 +61,7 @@ async def test_a_running_node_takes_the_new_token_and_ends_old_sign_ins(url):
             assert await ask_node(system.store, session, member, "GET", "/cluster/members")
 
 
+@pytest.mark.thorough
 async def test_the_token_stays_valid_while_the_journal_is_away(tmp_path, monkeypatch):
     attempts = []
 
@@ -74,6 +75,7 @@ async def test_the_token_stays_valid_while_the_journal_is_away(tmp_path, monkeyp
         assert (await ask(started.address, "/cluster/members", started.bearer)).status == 200
 
 
+@pytest.mark.thorough
 async def test_a_node_that_ignores_the_rotation_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr("actorkit.cli.journal._ROTATING_PROTOCOL", 1_000)
     async with node(tmp_path, name="veteran") as started:

@@ -13,8 +13,6 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu
 from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
 
-pytestmark = pytest.mark.thorough
-
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=60), remoting=RemotingSettings(idle_timeout_s=60))
 
 
@@ -47,7 +45,7 @@ async def make_busy(system):
 @pytest.mark.parametrize(
     ("call", "times"),
     [
-        (price, 3),
+        pytest.param(price, 3, marks=pytest.mark.thorough),
         (serve_a_request, 3),
         pytest.param(price, 1.5, marks=pytest.mark.slow),
         pytest.param(price, 10, marks=pytest.mark.slow),
@@ -75,6 +73,7 @@ def test_overload_is_refused_early_and_ends_with_the_load(call, times):
 
 
 @pytest.mark.verifies("P9")
+@pytest.mark.thorough
 def test_an_overload_of_batches_is_refused_in_whole_batches_before_their_calls_begin():
     size = 32
 
@@ -96,6 +95,7 @@ def test_an_overload_of_batches_is_refused_in_whole_batches_before_their_calls_b
 
 
 @pytest.mark.verifies("P4", "P9", "P10")
+@pytest.mark.thorough
 def test_an_overloaded_owner_runs_in_order_exactly_the_calls_that_it_answers():
     async def story(world):
         caller, owner = world.nodes
@@ -109,6 +109,7 @@ def test_an_overloaded_owner_runs_in_order_exactly_the_calls_that_it_answers():
 
 
 @pytest.mark.verifies("P4", "P8")
+@pytest.mark.thorough
 def test_calls_that_wait_on_a_busy_owner_keep_their_order_when_it_leaves():
     async def story(world):
         caller, owner = world.nodes
@@ -125,6 +126,7 @@ def test_calls_that_wait_on_a_busy_owner_keep_their_order_when_it_leaves():
     assert numbers == list(range(len(outcomes)))
 
 
+@pytest.mark.thorough
 def test_a_burst_that_takes_most_of_its_deadline_is_served():
     async def burst(system):
         await make_busy(system)
@@ -134,6 +136,7 @@ def test_a_burst_that_takes_most_of_its_deadline_is_served():
     assert run(lambda world: on(world, world.nodes[0], burst)) == 0
 
 
+@pytest.mark.thorough
 def test_a_fixed_number_of_callers_is_never_refused():
     async def callers(system):
         async def caller(number):
@@ -148,6 +151,7 @@ def test_a_fixed_number_of_callers_is_never_refused():
 
 
 @pytest.mark.parametrize("call", [price, serve_a_request])
+@pytest.mark.thorough
 def test_a_stall_under_load_refuses_nothing(call):
     async def story(world):
         (node,) = world.nodes
@@ -160,6 +164,7 @@ def test_a_stall_under_load_refuses_nothing(call):
 
 
 @pytest.mark.parametrize("blocked_s", [0.06, 0.2])
+@pytest.mark.thorough
 def test_code_that_keeps_blocking_the_loop_does_not_make_cheap_calls_fail(blocked_s):
     async def block(_):
         for _ in range(round(12 / blocked_s)):
@@ -181,6 +186,7 @@ def test_code_that_keeps_blocking_the_loop_does_not_make_cheap_calls_fail(blocke
     assert set(names(run(story, settings=PATIENT))) == {"answered"}
 
 
+@pytest.mark.thorough
 def test_overload_by_hasty_callers_does_not_refuse_a_patient_one():
     async def call(system, number):
         deadline_s = 60 if number % 10 == 0 else 1
@@ -191,6 +197,7 @@ def test_overload_by_hasty_callers_does_not_refuse_a_patient_one():
     assert set(names(outcomes[::10])) == {"answered"}
 
 
+@pytest.mark.thorough
 def test_a_full_backlog_refuses_later_calls_but_not_the_burst_that_filled_it():
     async def burst(system):
         await make_busy(system)
@@ -210,6 +217,7 @@ def test_a_full_backlog_refuses_later_calls_but_not_the_burst_that_filled_it():
     )
 
 
+@pytest.mark.thorough
 def test_a_node_that_stops_finishes_its_waiting_calls_and_ends_its_waiting_requests():
     async def stop(system):
         await make_busy(system)
@@ -224,6 +232,7 @@ def test_a_node_that_stops_finishes_its_waiting_calls_and_ends_its_waiting_reque
     run(lambda world: on(world, world.nodes[0], stop))
 
 
+@pytest.mark.thorough
 def test_a_cancelled_request_leaves_the_others_their_turn():
     async def cancel(system):
         await make_busy(system)
@@ -239,6 +248,7 @@ def test_a_cancelled_request_leaves_the_others_their_turn():
 
 @pytest.mark.verifies("P9")
 @pytest.mark.parametrize(("deadline_s", "is_executed"), [(1, False), (5, True)])
+@pytest.mark.thorough
 def test_a_call_whose_deadline_passes_in_the_socket_of_a_stalled_owner_is_not_executed(deadline_s, is_executed):
     async def story(world):
         caller, owner = world.nodes
@@ -261,6 +271,7 @@ def test_a_call_whose_deadline_passes_in_the_socket_of_a_stalled_owner_is_not_ex
 
 
 @pytest.mark.parametrize("commit_s", [0.2, pytest.param(0.6, marks=pytest.mark.slow)])
+@pytest.mark.thorough
 def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
     async def call(system, number):
         await system.get(Quote, str(number % 20)).price_quickly()
@@ -276,6 +287,7 @@ def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
 
 
 @pytest.mark.verifies("P9")
+@pytest.mark.thorough
 def test_overload_of_the_journal_is_refused_although_the_loop_is_idle(monkeypatch):
     async def call(system, number):
         await system.get(Quote, str(number % 20)).price_quickly()
@@ -304,6 +316,7 @@ def delay_commits(system, seconds_for, monkeypatch):
     monkeypatch.setattr(system.store, "append", append_slowly)
 
 
+@pytest.mark.thorough
 def test_an_entity_that_is_far_behind_refuses_new_calls_until_it_has_caught_up():
     async def fall_behind(system):
         quote = system.get(Quote, "q")
@@ -331,6 +344,7 @@ def test_an_entity_that_is_far_behind_refuses_new_calls_until_it_has_caught_up()
 
 @pytest.mark.slow
 @pytest.mark.verifies("P9")
+@pytest.mark.thorough
 def test_a_node_joins_an_overloaded_cluster_and_takes_its_share():
     async def story(world):
         busy, joining = world.nodes
@@ -347,6 +361,7 @@ def test_a_node_joins_an_overloaded_cluster_and_takes_its_share():
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_calls_do_not_get_slower_in_a_long_overload_and_no_limit_outlasts_it(monkeypatch):
     async def call(system, number):
         await system.get(Quote, str(number % 20)).price_quickly()
@@ -366,6 +381,7 @@ def test_calls_do_not_get_slower_in_a_long_overload_and_no_limit_outlasts_it(mon
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_calls_that_time_out_at_a_frozen_partition_keep_no_others_out():
     ids = {0: [], 1: []}
     for number in range(40):
