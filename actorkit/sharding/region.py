@@ -204,14 +204,9 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self.shedder = LoadShedder(
-            self._loop,
-            name=str(node),
-            start=self._start_late,
-            waiting_max=settings.calls_max,
-            strain=strain,
-            refuses_transactions=lambda: self._coordinator.admission.is_overloaded,
+            self._loop, name=str(node), start=self._start_late, waiting_max=settings.calls_max, strain=strain
         )
-        self._coordinator: Coordinator = Coordinator(
+        self._coordinator = Coordinator(
             services,
             self._deadlines,
             begin=self.begin,
@@ -219,6 +214,7 @@ class Region:
             node_of=self._node_number_of,
             entities_max=settings.entities_max,
             busy_share=lambda: self.shedder.busy_share,
+            refuse=self.shedder.refuse_transaction,
             strain=strain,
         )
         self._node_numbers: dict[str | None, int] = {}

@@ -25,7 +25,7 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit._util.backlog import DEADLINE_SETTING, HOPELESS_SHARE, Backlog
+from actorkit._util.backlog import CALM_S, DEADLINE_SETTING, HOPELESS_SHARE, Backlog
 from actorkit._util.sockets import unread_s
 from actorkit._util.strain import Strain
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
@@ -62,12 +62,8 @@ class LoadShedder:
         start: Callable[[Call[Any]], None],
         waiting_max: int,
         strain: Strain,
-        refuses_transactions: Callable[[], bool],
     ) -> None:
-        """``start`` routes a call that has waited. ``waiting_max`` limits each kind of work that waits.
-
-        ``refuses_transactions`` returns ``Admission.is_overloaded``.
-        """
+        """``start`` routes a call that has waited. ``waiting_max`` limits each kind of work that waits."""
         self._loop = loop
         self._name = name
         self._start = start
@@ -80,7 +76,7 @@ class LoadShedder:
         self._own_calls: Backlog[Call[Any]] = Backlog(start=self._start_call, refuse=self._refuse_call)
         self._requests: Backlog[asyncio.Future[bool]] = Backlog(start=_start_request, refuse=_refuse_request)
         self._strain = strain
-        self._refuses_transactions = refuses_transactions
+        self._refused_transaction_s = -inf
         self._in_flight = InFlight(strain.note_calls)
         self._limited: list[Backlog[Any]] = []
         """The backlogs for which the limit on calls in flight is tighter than the present slot's quota."""
@@ -167,6 +163,12 @@ class LoadShedder:
             self.refused_calls += 1
             call.fail(self._overloaded("calls", self.waiting_calls + 1))
 
+    def refuse_transaction(self, call: Call[Any], waiting: int) -> None:
+        """End a transaction that ``Admission`` has refused."""
+        self._refused_transaction_s = self._loop.time()
+        self.refused_calls += 1
+        call.fail(self._overloaded("transactions", waiting))
+
     def _follow(self, call: Call[Any], weight: int) -> None:
         """Count one of this node's own calls as in flight, until it ends. It stands for ``weight`` calls."""
         if call.remote is None:
@@ -176,14 +178,14 @@ class LoadShedder:
             call.future.add_done_callback(ended, context=self._context)
 
     def _call_ended(self, call: Call[Any], weight: int, its_round: Round | None, started_s: float, _: object) -> None:
-        if call.handler.kind.is_transaction and self._refuses_transactions():
+        now_s = self._loop.time()
+        if call.handler.kind.is_transaction and now_s < self._refused_transaction_s + CALM_S:
             # Their own queues limit them. If those waits lowered this limit too, the node would run too few calls.
             self._in_flight.unanswered(weight, its_round, was_refused=False)
             return
         if call.error_class in (Overloaded, Unavailable, OutcomeUnknown) or call.future.cancelled():
             self._in_flight.unanswered(weight, its_round, was_refused=call.error_class is Overloaded)
             return
-        now_s = self._loop.time()
         within_s = call.deadline - call.begun_s
         self._in_flight.ended(now_s, weight, its_round, took_s=now_s - started_s, within_s=within_s)
 

@@ -9,12 +9,17 @@ time that attempts take at present. Otherwise the oldest ones would get every tu
 That limit acts only once holds are about to time out, and needs seconds to fall. So a second one acts at once, on a
 node whose event loop is busy. Only as many attempts run as were decided within a short *window*, and a few more. By
 Little's law, each then takes about as long as the window, however many wait. While they take less, this limit keeps
-growing. The window gets longer as the loop gets idle. Attempts then wait for a slow journal or a failed node, and fewer
-of them would be no faster.
+growing. It is meant for attempts that slow each other down, and keeps out of the cases in which fewer of them would be
+no faster:
+
+- The window gets longer as the loop gets idle. Attempts then wait for something else, such as a failed node.
+- It sets no limit unless some attempt has lately committed promptly. Otherwise the journal is slow.
+- Attempts with a busy entity do not count. They wait at that entity, and would keep all others out.
 
 Once a transaction has given up after a long wait, its queue is *overloaded*, and refuses new ones as they arrive, by
 the rule of ``_util/backlog.py``. Otherwise it would stay as long as the deadlines allow, and take long to drain. Load
-shedding cannot prevent that, because it looks at the median call, which may be no transaction.
+shedding cannot prevent that, because it looks at the median call, which may be no transaction. After half a minute,
+another transaction must give up first. Callers that only retry would otherwise keep the refusals going forever.
 
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
@@ -48,6 +53,8 @@ _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AVERAGED: Final = 32
 _NEEDED_PER_AVERAGE: Final = 3
+_NEEDED_IF_CALM_S: Final = 1.0
+"""Until one has given up, a transaction takes its chance with this much time left. The average may be from a stall."""
 _QUICK_S: Final = 0.1
 """While decided attempts take less on average, the window sets no limit."""
 _WINDOW_S: Final = 0.7
@@ -56,11 +63,18 @@ _BUSY_SHARE: Final = 0.5
 """If the loop is busy for a smaller share of the time, the window is longer by the same factor."""
 _IDLE_SHARE: Final = 0.1
 """Below this share, the window sets no limit."""
+_PROMPT_S: Final = 0.3
+_PROMPT_COUNTS_S: Final = 30.0
+"""The window sets no limit once every commit has been slower than ``_PROMPT_S`` for this long."""
+_TICKS_UNREACHABLE: Final = 2
+_TICKS_REACHABLE: Final = 4
+"""A slow attempt counts against the window for longer, or an overloaded node would start more than it finishes."""
 _AT_BOTTLENECK_MAX: Final = 4
 _LONG_QUEUE: Final = 16
 """A shorter queue refuses nothing, so that it evens out the arrivals."""
 _LONG_WAIT_SHARE: Final = 0.4
 """A transaction that gives up sooner has lost most of its time elsewhere."""
+_REFUSING_MAX_S: Final = 30.0
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
 _WATCH_S: Final = 0.025
@@ -69,6 +83,9 @@ _WATCH_S: Final = 0.025
 
 class Applicant(Protocol):
     """A transaction that is ready for an attempt."""
+
+    has_busy_entity: bool
+    """Set by ``bottleneck``."""
 
     def bottleneck(self) -> Bottleneck:
         """Return its bottleneck, by the present load."""
@@ -104,7 +121,7 @@ class Applicant(Protocol):
 
 
 class _Queue:
-    __slots__ = ("_overloaded_within_s", "new", "old", "overloaded_until_s", "waiting")
+    __slots__ = ("_given_up_s", "_overloaded_until_s", "_overloaded_within_s", "new", "old", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[Applicant, float]] = deque()
@@ -112,7 +129,8 @@ class _Queue:
         self.new: set[Applicant] = set()
         """The running attempts that were admitted since the last tick."""
         self.old: set[Applicant] = set()
-        self.overloaded_until_s = -inf
+        self._given_up_s = -inf
+        self._overloaded_until_s = -inf
         self._overloaded_within_s = 0.0
         """While the queue is overloaded, the longest patience with which a transaction is refused."""
 
@@ -120,20 +138,21 @@ class _Queue:
         patience_s = applicant.patience_s()
         if waited_s < _LONG_WAIT_SHARE * patience_s:
             return
-        if now_s >= self.overloaded_until_s:
+        if now_s >= self._overloaded_until_s:
             self._overloaded_within_s = 0.0
         self._overloaded_within_s = max(self._overloaded_within_s, SIMILAR * patience_s)
-        self.overloaded_until_s = now_s + CALM_S
+        self._given_up_s = now_s
+        self._overloaded_until_s = now_s + CALM_S
 
     def refuses(self, applicant: Applicant, now_s: float) -> bool:
         """Return whether to refuse a transaction that would have to wait. Each refusal prolongs the overload."""
-        if now_s >= self.overloaded_until_s or len(self.waiting) < _LONG_QUEUE:
+        if now_s >= self._overloaded_until_s or len(self.waiting) < _LONG_QUEUE:
             return False
         patience_s = applicant.patience_s()
         _, oldest_since_s = self.waiting[0]
         if patience_s > self._overloaded_within_s or now_s - oldest_since_s <= OVERLOADED_SHARE * patience_s:
             return False
-        self.overloaded_until_s = now_s + CALM_S
+        self._overloaded_until_s = min(now_s + CALM_S, self._given_up_s + _REFUSING_MAX_S)
         return True
 
 
@@ -165,19 +184,17 @@ class Admission:
         """The times at which the latest attempts were decided."""
         self._decided_average_s = 0.0
         """Like ``_average_s``, but without the attempts that have failed, as those at a failed node do."""
-        self._late: dict[Applicant, float] = {}
-        """The attempts that count only against the window any more, each with the time at which that ends too."""
+        self._in_window: dict[Applicant, int] = {}
+        """The attempts that count against the window, each with the value of ``_ticks`` at its start."""
+        self._ticks = 0
+        self._calm_from_s = -inf
+        self._slow_since_s = -inf
+        """The time of the first commit after the last prompt one. It is ``inf`` while there is none."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
-        self._overloaded_until_s = -inf
         self._outages = outages
         self._is_ticking = self._is_watching = self._has_moved = False
         self.waiting = 0
         """The number of transactions that wait for their turn."""
-
-    @property
-    def is_overloaded(self) -> bool:
-        """Whether any of the queues is overloaded."""
-        return self._loop.time() < self._overloaded_until_s
 
     def enter(self, applicant: Applicant) -> None:
         if self._outages.are_possible and (why := applicant.outage()):
@@ -188,29 +205,43 @@ class Admission:
         if queue is None:
             queue = _Queue()
             self._queues[turn] = queue
-        if not queue.waiting and self._has_room(turn, queue):
+        if not queue.waiting and self._has_room(applicant, turn, queue):
             queue.new.add(applicant)
+            if not applicant.has_busy_entity:
+                self._in_window[applicant] = self._ticks
             applicant.attempt(turn)
             return
         now_s = self._loop.time()
         if queue.refuses(applicant, now_s):
-            self._note_failure(queue)
+            self._waits(inf)
             applicant.refuse(len(queue.waiting))
             return
         queue.waiting.append((applicant, now_s))
         self.waiting += 1
         self._keep_ticking()
 
-    def ended(self, applicant: Applicant, turn: Bottleneck, lasted_s: float, *, is_decided: bool = False) -> None:
+    def ended(
+        self,
+        applicant: Applicant,
+        turn: Bottleneck,
+        lasted_s: float,
+        *,
+        is_decided: bool = False,
+        has_committed: bool = False,
+    ) -> None:
         """An attempt ``is_decided`` if its handlers' result stands, which may be a rejection."""
         self._has_moved = True
         self._average_s += (lasted_s - self._average_s) / _AVERAGED
         now_s = self._loop.time()
-        if is_decided and not turn:
+        if is_decided and not applicant.has_busy_entity:
             self._decided_s.append(now_s)
             self._decided_average_s += (lasted_s - self._decided_average_s) / _AVERAGED
-        if applicant in self._late:
-            del self._late[applicant]
+        if has_committed and lasted_s <= _PROMPT_S:
+            self._slow_since_s = inf
+        elif has_committed and self._slow_since_s == inf:
+            self._slow_since_s = now_s
+        if applicant in self._in_window:
+            del self._in_window[applicant]
         if not turn and now_s - lasted_s >= self._lowered_s:
             self._ended += 1
             if lasted_s > _SLOW_S:
@@ -234,45 +265,55 @@ class Admission:
         self._limit = min(max(limit, _RUNNING_MIN), self._running_max)
         self._ended = self._slow = 0
 
-    def _has_room(self, turn: Bottleneck, queue: _Queue) -> bool:
+    def _has_room(self, applicant: Applicant, turn: Bottleneck, queue: _Queue) -> bool:
         running = len(queue.new) + len(queue.old)
         if turn:
             return running < _AT_BOTTLENECK_MAX
         if running >= self._limit:
             return False
-        return self._decided_average_s < _QUICK_S or self._window_has_room(running + len(self._late))
+        return self._decided_average_s < _QUICK_S or applicant.has_busy_entity or self._window_has_room()
 
-    def _window_has_room(self, running: int) -> bool:
-        needed = running + 1 - _RUNNING_MIN
+    def _window_has_room(self) -> bool:
+        needed = len(self._in_window) + 1 - _RUNNING_MIN
         share = self._busy_share()
-        if needed <= 0 or share < _IDLE_SHARE:
+        now_s = self._loop.time()
+        if needed <= 0 or share < _IDLE_SHARE or self._is_journal_slow(now_s):
             return True
         window_s = _WINDOW_S * max(_BUSY_SHARE / share, 1)
-        return needed <= len(self._decided_s) and self._decided_s[-needed] > self._loop.time() - window_s
+        return needed <= len(self._decided_s) and self._decided_s[-needed] > now_s - window_s
+
+    def _is_journal_slow(self, now_s: float) -> bool:
+        return now_s > self._slow_since_s + _PROMPT_COUNTS_S
+
+    def _needed_s(self, now_s: float) -> float:
+        """Return the time that a waiting transaction must have left to begin an attempt."""
+        needed_s = _NEEDED_PER_AVERAGE * self._average_s
+        if now_s < self._calm_from_s or self._is_journal_slow(now_s):
+            return needed_s
+        return min(needed_s, _NEEDED_IF_CALM_S)
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
-        while queue.waiting and self._has_room(turn, queue):
+        while queue.waiting and self._has_room(queue.waiting[0][0], turn, queue):
             applicant, since_s = queue.waiting.popleft()
             self.waiting -= 1
-            if applicant.gives_up(_NEEDED_PER_AVERAGE * self._average_s):
-                now_s = self._loop.time()
+            now_s = self._loop.time()
+            if applicant.gives_up(self._needed_s(now_s)):
+                self._calm_from_s = now_s + CALM_S
                 queue.note_given_up(applicant, now_s - since_s, now_s)
-                self._note_failure(queue)
+                self._waits(inf)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)
             elif turn or not applicant.bottleneck():
                 queue.new.add(applicant)
+                if not applicant.has_busy_entity:
+                    self._in_window[applicant] = self._ticks
                 applicant.attempt(turn)
             else:
                 # Its entities have turned out to be busy.
                 self.enter(applicant)
         if turn and not (queue.waiting or queue.new or queue.old):
             del self._queues[turn]
-
-    def _note_failure(self, queue: _Queue) -> None:
-        self._overloaded_until_s = max(self._overloaded_until_s, queue.overloaded_until_s)
-        self._waits(inf)
 
     def _keep_ticking(self) -> None:
         if self.waiting and not self._is_ticking:
@@ -288,6 +329,7 @@ class Admission:
         if not self._has_moved:
             self._outages.check()
         if self._outages.silent():
+            self._in_window = {each: tick for each, tick in self._in_window.items() if not each.outage()}
             for turn, queue in list(self._queues.items()):
                 for running in (queue.new, queue.old):
                     running.difference_update([each for each in running if each.outage()])
@@ -297,13 +339,14 @@ class Admission:
 
     def _tick(self) -> None:
         self._is_ticking = False
-        now_s = self._loop.time()
+        self._ticks += 1
         general = self._queues[frozenset()]
-        running = len(general.new) + len(general.old) + len(self._late)
+        running = max(len(general.new) + len(general.old), len(self._in_window))
         self._waits(self._decided_average_s * len(general.waiting) / max(running, 1))
-        # Slow attempts must go on counting, or an overloaded node would start more of them than it finishes.
-        late = dict.fromkeys(general.old, now_s + HOLD_S / 2) | self._late
-        self._late = {each: until_s for each, until_s in late.items() if now_s < until_s and each.is_reachable()}
+        for applicant, tick in list(self._in_window.items()):
+            age = self._ticks - tick
+            if age >= _TICKS_REACHABLE or (age >= _TICKS_UNREACHABLE and not applicant.is_reachable()):
+                del self._in_window[applicant]
         for turn, queue in list(self._queues.items()):
             queue.old = queue.new
             queue.new = set()

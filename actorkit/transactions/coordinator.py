@@ -11,7 +11,6 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from actorkit._util.backlog import DEADLINE_SETTING
 from actorkit._util.backoff import backoff_s
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.spans import tracing
@@ -58,7 +57,6 @@ _POSTPONED_MIN_S: Final = 0.02
 _POSTPONED_MAX_S: Final = 1.0
 _HOLD_MAX_S: Final = 16.0
 _UNANSWERED_MAX: Final = 16_384
-_QUEUE: Final = "the queue of this node's transactions"
 
 
 class RepliesRemoved(OutcomeUnknown):
@@ -78,17 +76,20 @@ class Coordinator:
         node_of: Callable[[str], int],
         entities_max: int,
         busy_share: Callable[[], float],
+        refuse: Callable[[Call[Any], int], None],
         strain: Strain,
     ) -> None:
         """``begin`` and ``is_reachable`` are those of ``Holds``, and ``node_of`` is passed to ``by_node``.
 
         ``entities_max`` is the node's limit on active entities. It and ``busy_share`` are passed to ``Admission``.
+        ``refuse`` is ``LoadShedder.refuse_transaction``.
         """
         self.services = services
         self.deadlines = deadlines
         self.begin = begin
         self.is_reachable = is_reachable
         self.node_of = node_of
+        self.refuse = refuse
         self.levels = KnownLevels()
         self.unanswered: dict[tuple[str | None, bytes], list[Rank]] = {}
         """The order of each attempt with an unknown outcome, by its idempotency key and digest, oldest first.
@@ -117,7 +118,8 @@ class Coordinator:
             )
         limit = services.settings.calls_max
         if self.admission.waiting >= limit:
-            call.fail(Overloaded(_QUEUE, limit=limit, setting="PersistenceSettings.calls_max"))
+            what = "the queue of this node's transactions"
+            call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.calls_max"))
         elif is_ready:
             self.admission.enter(_Transaction(self, call))
         else:
@@ -138,6 +140,7 @@ class _Transaction:
         "_size_bytes",
         "_trace",
         "_unstored",
+        "has_busy_entity",
     )
 
     def __init__(self, coordinator: Coordinator, call: Call[Any]) -> None:
@@ -146,6 +149,7 @@ class _Transaction:
         self._items: tuple[Item, ...] = call.args
         self._attempts = 0
         self._hold_s = HOLD_S
+        self.has_busy_entity = False
         self._unstored = 0
         """The number of entities whose appends the reply still waits for."""
         self._digest = b"" if call.key is None else digest_of(self._items)
@@ -195,6 +199,7 @@ class _Transaction:
     def bottleneck(self) -> Bottleneck:
         levels = self._coordinator.levels
         busy = list(filter(levels.of, self._requests))
+        self.has_busy_entity = bool(busy)
         if len(busy) < 2:
             return frozenset()
         return frozenset([stream for _, stream in levels.ranks(busy)[-2:]])
@@ -235,7 +240,7 @@ class _Transaction:
         return call.deadline - call.begun_s
 
     def refuse(self, waiting: int) -> None:
-        self._call.fail(Overloaded(_QUEUE, limit=waiting, setting=DEADLINE_SETTING))
+        self._coordinator.refuse(self._call, waiting)
 
     def attempt(self, turn: Bottleneck) -> None:
         """Send the transaction to its first entity."""
@@ -270,6 +275,7 @@ class _Transaction:
     def _answered(self, turn: Bottleneck, ranks: list[Rank], had_s: float, answer: asyncio.Future[Verdict]) -> None:
         error = answer.exception()
         is_decided = False
+        has_committed = False
         if self._digest and (error is not None or self._coordinator.unanswered):
             self._note_order(ranks, error)
         if error is not None:
@@ -278,6 +284,8 @@ class _Transaction:
         else:
             verdict = answer.result()
             is_decided = not verdict.try_again
+            if verdict.record is not None and verdict.record.rejected is None and not verdict.is_recalled:
+                has_committed = self._call.handler.kind.writes
             if verdict.levels:
                 self._coordinator.levels.learn(verdict.levels)
             if verdict.record is not None and verdict.is_partial:
@@ -286,8 +294,8 @@ class _Transaction:
                 self._await_appends(verdict.record, is_new=not verdict.is_recalled)
             else:
                 self._aborted(verdict, had_s)
-        left_s = self._call.deadline - self._coordinator.services.loop.time()
-        self._coordinator.admission.ended(self, turn, had_s - left_s, is_decided=is_decided)
+        lasted_s = had_s - (self._call.deadline - self._coordinator.services.loop.time())
+        self._coordinator.admission.ended(self, turn, lasted_s, is_decided=is_decided, has_committed=has_committed)
 
     def _note_order(self, ranks: list[Rank], error: BaseException | None) -> None:
         """Keep an attempt's order from an unknown outcome until a retry in that order gets a verdict."""

@@ -35,6 +35,8 @@ class Node:
 
 
 class Waiting:
+    has_busy_entity = False
+
     def __init__(self, node):
         self._node = node
 

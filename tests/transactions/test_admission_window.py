@@ -23,21 +23,26 @@ class Model:
         self.admission = Admission(self.loop, outages, entities_max=100_000, busy_share=lambda: 1.0)
         self.running = 0
 
-    async def offer(self, *, rate, seconds, stuck_every=0):
-        """Return the transactions once all have ended. One in ``stuck_every`` waits for a node that has failed."""
+    async def offer(self, *, rate, seconds, stuck_every=0, busy_every=0):
+        """Return the transactions once all have ended.
+
+        One in ``stuck_every`` waits for a node that has failed, and one in ``busy_every`` at a busy entity.
+        """
         began_s = self.loop.time()
         transactions = []
         for number in range(round(rate * seconds)):
             await asyncio.sleep(began_s + number / rate - self.loop.time())
             is_stuck = stuck_every > 0 and number % stuck_every == 0
-            transactions.append(Transaction(self, is_stuck))
+            has_busy_entity = busy_every > 0 and number % busy_every == 0
+            transactions.append(Transaction(self, is_stuck, has_busy_entity))
             self.admission.enter(transactions[-1])
         await asyncio.gather(*(each.ended for each in transactions))
         return transactions
 
 
 class Transaction:
-    def __init__(self, model, is_stuck):
+    def __init__(self, model, is_stuck, has_busy_entity):
+        self.has_busy_entity = has_busy_entity
         self.model = model
         self.is_stuck = is_stuck
         self.begun_s = model.loop.time()
@@ -57,11 +62,14 @@ class Transaction:
         self.waited_s = model.loop.time() - self.begun_s
         model.running += 1
         self.lasted_s = 5.0 if self.is_stuck else model.seconds_for(model.running)
+        if self.has_busy_entity:
+            self.lasted_s += 1.2
         model.loop.call_later(self.lasted_s, self.end, turn)
 
     def end(self, turn):
         self.model.running -= 1
-        self.model.admission.ended(self, turn, self.lasted_s, is_decided=not self.is_stuck)
+        has_committed = not self.is_stuck
+        self.model.admission.ended(self, turn, self.lasted_s, is_decided=has_committed, has_committed=has_committed)
         self.ended.set_result(None)
 
 
@@ -110,6 +118,26 @@ def test_attempts_that_wait_for_a_failed_node_delay_the_others_for_at_most_a_sec
         return await model.offer(rate=rate, seconds=5, stuck_every=3)
 
     assert max(each.waited_s for each in in_virtual_time(story)) <= 1
+
+
+def test_attempts_that_wait_at_a_busy_entity_keep_no_others_waiting():
+    async def story():
+        model = Model(lambda _: 0.2)
+        await model.offer(rate=50, seconds=2)
+        return await model.offer(rate=150, seconds=5, busy_every=2)
+
+    assert max(each.waited_s for each in in_virtual_time(story)) == 0
+
+
+def test_the_window_lets_go_when_the_journal_has_stayed_slow():
+    async def story():
+        model = Model(lambda _: 0.2)
+        await model.offer(rate=20, seconds=2)
+        model.seconds_for = lambda _: 1.0
+        await model.offer(rate=10, seconds=32)
+        return await model.offer(rate=200, seconds=1)
+
+    assert max(each.waited_s for each in in_virtual_time(story)) == 0
 
 
 def delay_appends(system, monkeypatch, *, seconds, turns=0):
@@ -168,6 +196,29 @@ def test_a_journal_that_has_become_slow_refuses_no_transaction(monkeypatch):
     outcomes = run(story)
     assert set(names(outcomes)) == {"answered"}
     assert max(each.took_s for each in outcomes) < HOLD_S
+
+
+@pytest.mark.parametrize(("commit_s", "size"), [(0.15, 800), (0.25, 300)])
+def test_a_half_busy_node_with_a_slow_journal_serves_a_burst(monkeypatch, commit_s, size):
+    async def price(system, number):
+        await system.get(Quote, f"plain-{number % 50}").price()
+
+    async def book(system, number):
+        await book_two(system, f"a{number}", f"b{number}")
+
+    async def book_another(system, number):
+        await book(system, f"burst-{number}")
+
+    async def story(world):
+        (node,) = world.nodes
+        delay_appends(node.system, monkeypatch, seconds=commit_s)
+        load = asyncio.ensure_future(offer(world, node, price, rate=47, seconds=12))
+        await offer(world, node, book, rate=15, seconds=4)
+        burst = await offer(world, node, book_another, rate=size, seconds=1)
+        await load
+        return burst
+
+    assert names(run(story)) == {"answered": size}
 
 
 def test_a_frozen_node_hardly_delays_the_transactions_that_do_not_need_it(monkeypatch):

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from actorkit import Run, atomically, workflow
-from actorkit.errors import Overloaded
+from actorkit.errors import CallError, Overloaded
 from actorkit.persistence.calls import Call
-from tests.sharding.slow_world import Diary, Quote, names, offer, run
+from tests.sharding.slow_world import Diary, Outcome, Quote, names, offer, on, run
 
 pytestmark = pytest.mark.thorough
 
@@ -115,6 +115,21 @@ def test_the_transactions_of_workflows_are_not_refused(monkeypatch):
     assert set(names(runs)) == {"answered"}
 
 
+def test_a_burst_that_takes_most_of_its_deadline_is_served(monkeypatch):
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        await offer(world, node, booking("before"), rate=0.6 * CAPACITY, seconds=1)
+        quick = asyncio.ensure_future(offer(world, node, quick_call, rate=150, seconds=6))
+        burst = await offer(world, node, booking("burst"), rate=2 * CAPACITY, seconds=3.3)
+        await quick
+        return burst
+
+    burst = run(story)
+    assert set(names(burst)) == {"answered"}
+    assert max(each.took_s for each in burst) > 3
+
+
 def test_hasty_transactions_that_give_up_make_no_others_fail(monkeypatch):
     async def story(world):
         (node,) = world.nodes
@@ -129,10 +144,11 @@ def test_hasty_transactions_that_give_up_make_no_others_fail(monkeypatch):
     assert set(names(burst)) == {"answered"}
 
 
-def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkeypatch):
-    async def contend(system, number):
-        await atomically(system.get(Quote, "left").price_quickly(), system.get(Quote, "right").price_quickly())
+async def contend(system, number):
+    await atomically(system.get(Quote, "left").price_quickly(), system.get(Quote, "right").price_quickly())
 
+
+def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkeypatch):
     async def story(world):
         (node,) = world.nodes
         commit_slowly(node.system, monkeypatch)
@@ -143,3 +159,54 @@ def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkey
     contended, unrelated = run(story)
     assert set(names(each for each in contended if each.due_s >= 6)) == {"answered", "Overloaded"}
     assert set(names(unrelated)) == {"answered"}
+
+
+def test_each_refused_transaction_is_counted(monkeypatch):
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        quick = asyncio.ensure_future(offer(world, node, quick_call, rate=100, seconds=8))
+        outcomes = await offer(world, node, contend, rate=50, seconds=8)
+        await quick
+        region = node.system.region
+        return names(outcomes), region.shedder.refused_calls, region.services.counters.transactions_aborted
+
+    outcomes, refused, aborted = run(story)
+    assert refused == outcomes["Overloaded"] > 0
+    assert aborted == outcomes["Unavailable"]
+
+
+@pytest.mark.verifies("P9")
+def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_burst(monkeypatch):
+    outcomes = []
+
+    async def keep_calling(system, number):
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        await asyncio.sleep(number / 20)
+        while loop.time() < began_s + 58:
+            due_s = loop.time()
+            name = "answered"
+            try:
+                await contend(system, number)
+            except CallError as error:
+                name = type(error).__name__
+            outcomes.append(Outcome(due_s - began_s, loop.time() - due_s, name))
+            if name != "answered":
+                await asyncio.sleep(1)
+
+    async def callers(system):
+        await asyncio.gather(*(keep_calling(system, number) for number in range(40)))
+
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        quick = asyncio.ensure_future(offer(world, node, quick_call, rate=100, seconds=58))
+        load = asyncio.ensure_future(on(world, node, callers))
+        await asyncio.sleep(8)
+        await offer(world, node, contend, rate=100, seconds=2)
+        await asyncio.gather(quick, load)
+
+    run(story)
+    assert set(names(each for each in outcomes if each.due_s < 5)) == {"answered"}
+    assert set(names(each for each in outcomes if each.due_s >= 48)) == {"answered"}
