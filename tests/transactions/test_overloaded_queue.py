@@ -69,7 +69,8 @@ def test_transactions_are_refused_early_although_most_calls_are_quick(monkeypatc
     second_half = [each for each in during if each.due_s >= 8]
     assert set(names(second_half)) == {"answered", "Overloaded"}
     assert max(each.took_s for each in second_half if each.name == "Overloaded") < 2, "they wait only for a slot"
-    assert names(second_half)["answered"] / 8 > 0.8 * CAPACITY
+    ended_in_second_half = [each for each in during if 8 <= each.due_s + each.took_s < 16]
+    assert names(ended_in_second_half)["answered"] / 8 > 0.8 * CAPACITY
     assert set(names(quick)) == {"answered"}
     recovered = [each for each in after if each.due_s >= 3]
     assert set(names(recovered)) == {"answered"}
