@@ -53,8 +53,8 @@ _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AVERAGED: Final = 32
 _NEEDED_PER_AVERAGE: Final = 3
-_NEEDED_IF_CALM_S: Final = 1.0
-"""Until one has given up, a transaction takes its chance with this much time left. The average may be from a stall."""
+_NEEDED_PER_AVERAGE_IF_CALM: Final = 1.5
+"""Until one has given up, transactions take more risk. The queue may be from a burst, which can be served whole."""
 _QUICK_S: Final = 0.1
 """While decided attempts take less on average, the window sets no limit."""
 _WINDOW_S: Final = 0.7
@@ -277,20 +277,16 @@ class Admission:
         needed = len(self._in_window) + 1 - _RUNNING_MIN
         share = self._busy_share()
         now_s = self._loop.time()
-        if needed <= 0 or share < _IDLE_SHARE or self._is_journal_slow(now_s):
+        if needed <= 0 or share < _IDLE_SHARE or now_s > self._slow_since_s + _PROMPT_COUNTS_S:
             return True
         window_s = _WINDOW_S * max(_BUSY_SHARE / share, 1)
         return needed <= len(self._decided_s) and self._decided_s[-needed] > now_s - window_s
 
-    def _is_journal_slow(self, now_s: float) -> bool:
-        return now_s > self._slow_since_s + _PROMPT_COUNTS_S
-
     def _needed_s(self, now_s: float) -> float:
         """Return the time that a waiting transaction must have left to begin an attempt."""
-        needed_s = _NEEDED_PER_AVERAGE * self._average_s
-        if now_s < self._calm_from_s or self._is_journal_slow(now_s):
-            return needed_s
-        return min(needed_s, _NEEDED_IF_CALM_S)
+        if now_s < self._calm_from_s:
+            return _NEEDED_PER_AVERAGE * self._average_s
+        return _NEEDED_PER_AVERAGE_IF_CALM * self._average_s
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(queue.waiting[0][0], turn, queue):
