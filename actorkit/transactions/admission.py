@@ -21,6 +21,9 @@ the rule of ``_util/backlog.py``. Otherwise it would stay as long as the deadlin
 shedding cannot prevent that, because it looks at the median call, which may be no transaction. After half a minute,
 another transaction must give up first. Callers that only retry would otherwise keep the refusals going forever.
 
+A transaction whose attempt was aborted goes first, because it has hardly the time to wait through the queue twice. One
+with a busy entity does not: it may be aborted again and again, and would take the turns of unrelated transactions.
+
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
 
@@ -86,6 +89,8 @@ class Applicant(Protocol):
 
     has_busy_entity: bool
     """Set by ``bottleneck``."""
+    is_retry: bool
+    """True once an attempt has been aborted."""
 
     def bottleneck(self) -> Bottleneck:
         """Return its bottleneck, by the present load."""
@@ -120,12 +125,16 @@ class Applicant(Protocol):
         ...
 
 
+def _goes_first(applicant: Applicant) -> bool:
+    return applicant.is_retry and not applicant.has_busy_entity
+
+
 class _Queue:
     __slots__ = ("_given_up_s", "_overloaded_until_s", "_overloaded_within_s", "new", "old", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[Applicant, float]] = deque()
-        """Each with the time at which it began to wait."""
+        """Each with the time at which it, or the one that it has overtaken, began to wait."""
         self.new: set[Applicant] = set()
         """The running attempts that were admitted since the last tick."""
         self.old: set[Applicant] = set()
@@ -133,6 +142,11 @@ class _Queue:
         self._overloaded_until_s = -inf
         self._overloaded_within_s = 0.0
         """While the queue is overloaded, the longest patience with which a transaction is refused."""
+
+    def put_first(self, applicant: Applicant) -> None:
+        """Let a transaction overtake those that wait, without hiding their wait from ``refuses``."""
+        _, oldest_since_s = self.waiting[0]
+        self.waiting.appendleft((applicant, oldest_since_s))
 
     def note_given_up(self, applicant: Applicant, waited_s: float, now_s: float) -> None:
         patience_s = applicant.patience_s()
@@ -216,7 +230,10 @@ class Admission:
             self._waits(inf)
             applicant.refuse(len(queue.waiting))
             return
-        queue.waiting.append((applicant, now_s))
+        if queue.waiting and _goes_first(applicant):
+            queue.put_first(applicant)
+        else:
+            queue.waiting.append((applicant, now_s))
         self.waiting += 1
         self._keep_ticking()
 
@@ -282,8 +299,11 @@ class Admission:
         window_s = _WINDOW_S * max(_BUSY_SHARE / share, 1)
         return needed <= len(self._decided_s) and self._decided_s[-needed] > now_s - window_s
 
-    def _needed_s(self, now_s: float) -> float:
+    def _needed_s(self, applicant: Applicant, now_s: float) -> float:
         """Return the time that a waiting transaction must have left to begin an attempt."""
+        if _goes_first(applicant):
+            # It has lost its time in an attempt, so giving up would be no sign that this queue is too long.
+            return 0.0
         if now_s < self._calm_from_s:
             return _NEEDED_PER_AVERAGE * self._average_s
         return _NEEDED_PER_AVERAGE_IF_CALM * self._average_s
@@ -293,7 +313,7 @@ class Admission:
             applicant, since_s = queue.waiting.popleft()
             self.waiting -= 1
             now_s = self._loop.time()
-            if applicant.gives_up(self._needed_s(now_s)):
+            if applicant.gives_up(self._needed_s(applicant, now_s)):
                 self._calm_from_s = now_s + CALM_S
                 queue.note_given_up(applicant, now_s - since_s, now_s)
                 self._waits(inf)

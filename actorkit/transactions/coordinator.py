@@ -141,6 +141,7 @@ class _Transaction:
         "_trace",
         "_unstored",
         "has_busy_entity",
+        "is_retry",
     )
 
     def __init__(self, coordinator: Coordinator, call: Call[Any]) -> None:
@@ -150,6 +151,7 @@ class _Transaction:
         self._attempts = 0
         self._hold_s = HOLD_S
         self.has_busy_entity = False
+        self.is_retry = False
         self._unstored = 0
         """The number of entities whose appends the reply still waits for."""
         self._digest = b"" if call.key is None else digest_of(self._items)
@@ -323,6 +325,7 @@ class _Transaction:
         if had_s - remaining_s > self._hold_s / 2:
             # The journal may simply be slower than the hold.
             self._hold_s = min(2 * self._hold_s, _HOLD_MAX_S)
+        self.is_retry = True
         coordinator.services.counters.transaction_retries += 1
         call.bucket = coordinator.deadlines.within(remaining_s)
         call.bucket[call] = None

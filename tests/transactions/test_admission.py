@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from actorkit.transactions.admission import Admission
 
 FAST_S, SLOW_S = 0.01, 2.0
@@ -36,6 +38,7 @@ class Node:
 
 class Waiting:
     has_busy_entity = False
+    is_retry = False
 
     def __init__(self, node):
         self._node = node
@@ -80,3 +83,27 @@ def test_a_waiting_transaction_needs_more_time_while_attempts_are_slow():
     for _ in range(3):
         node.end_all(FAST_S)
     assert node.needed_s < 0.1
+
+
+@pytest.mark.parametrize(("has_busy_entity", "goes_first"), [(False, True), (True, False)])
+def test_a_retry_goes_first_unless_it_has_a_busy_entity(has_busy_entity, goes_first):
+    node = Node()
+    retry = Waiting(node)
+    retry.is_retry = True
+    retry.has_busy_entity = has_busy_entity
+    node.admission.enter(retry)
+    ending = node.running.pop()
+    node.admission.ended(ending, frozenset(), FAST_S)
+    assert (retry in node.running) == goes_first
+
+
+def test_a_retry_does_not_give_up_because_other_attempts_are_slow():
+    node = Node()
+    retry = Waiting(node)
+    retry.is_retry = True
+    retry.gives_up = lambda needed_s: needed_s > 0
+    node.end_all(SLOW_S)
+    assert node.needed_s > 0
+    node.admission.enter(retry)
+    node.end_all(SLOW_S)
+    assert retry in node.running

@@ -41,6 +41,8 @@ class Model:
 
 
 class Transaction:
+    is_retry = False
+
     def __init__(self, model, is_stuck, has_busy_entity):
         self.has_busy_entity = has_busy_entity
         self.model = model

@@ -7,6 +7,7 @@ import pytest
 from actorkit import Run, atomically, workflow
 from actorkit.errors import CallError, Overloaded
 from actorkit.persistence.calls import Call
+from actorkit.transactions.hops import HOLD_S
 from tests.sharding.slow_world import Diary, Outcome, Quote, names, offer, on, run
 
 pytestmark = pytest.mark.thorough
@@ -211,3 +212,37 @@ def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_bu
     run(story)
     assert set(names(each for each in outcomes if each.due_s < 5)) == {"answered"}
     assert set(names(each for each in outcomes if each.due_s >= 48)) == {"answered"}
+
+
+def load_slowly(system, monkeypatch, *, prefix, seconds):
+    """Delay the first read of the entities whose ids begin with ``prefix``."""
+    read_starts = system.store.read_starts
+
+    async def read_later(streams, *, limit):
+        if any(f"/{prefix}" in stream for stream in streams):
+            await asyncio.sleep(seconds)
+        return await read_starts(streams, limit=limit)
+
+    monkeypatch.setattr(system.store, "read_starts", read_later)
+
+
+@pytest.mark.verifies("P8")
+def test_a_transaction_whose_hold_has_timed_out_does_not_wait_behind_later_ones(monkeypatch):
+    async def unlucky(system, number):
+        await atomically(system.get(Diary, "at-hand").note(), system.get(Diary, "slow-to-load").note(), deadline_s=4.5)
+
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        load_slowly(node.system, monkeypatch, prefix="slow-to-load", seconds=HOLD_S + 0.1)
+        await offer(world, node, booking("before"), rate=0.6 * CAPACITY, seconds=1)
+        await on(world, node, lambda system: system.get(Diary, "at-hand").note())
+        burst = asyncio.ensure_future(offer(world, node, booking("burst", deadline_s=30), rate=2 * CAPACITY, seconds=4))
+        await asyncio.sleep(1)
+        retried = await offer(world, node, unlucky, rate=1, seconds=1)
+        return retried, await burst, node.system.region.services.counters.transaction_retries
+
+    (retried,), burst, retries = run(story)
+    assert retries == 1
+    assert retried.name == "answered"
+    assert set(names(burst)) == {"answered"}
