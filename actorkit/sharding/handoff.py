@@ -9,7 +9,8 @@ Fewer move while calls are slow. A hand-off then lasts longer, and a busy cluste
 have waited. Most transactions would also need one of the moving shards, and hold their other entities meanwhile.
 Each move is then followed by a pause, because the next owner must activate the shard's entities and take over its
 views. The pauses end after ``handoff_warm_up_s``. A leaving node shares that time with the warm-up, so that its stop
-has the same limit with pauses as without.
+has the same limit with pauses as without. No pause takes more than its share of that time. Otherwise most shards of a
+busy cluster would be left until the end, and then move in one rush.
 
 Each ``poll`` compares the current ownership with the current placement. So the placement may change, and a shard may be
 lost, at any step. This module does no I/O.
@@ -17,7 +18,7 @@ lost, at any step. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from math import ceil, inf
 from typing import Final, NamedTuple
@@ -27,6 +28,8 @@ from actorkit.sharding.shard import Shard
 
 _GENTLE_SHARE: Final = 0.02
 """The share of all shards that a node moves at a time while calls are slow."""
+_PAUSE_MIN_S: Final = 0.001
+"""Moves that leave no time for a pause still get one. It keeps the moves few, and a leave from running out of time."""
 _PREPARE_AGAIN_S: Final = 1.0
 """A shard may get another next owner while it waits for its turn."""
 
@@ -34,6 +37,7 @@ _PREPARE_AGAIN_S: Final = 1.0
 class _Move(NamedTuple):
     begun_s: float
     ended_s: float
+    pause_max_s: float
 
 
 class Handoffs:
@@ -90,18 +94,15 @@ class Handoffs:
     def poll(self, now: float) -> list[Shard]:
         """Start due hand-offs, up to ``handoffs_max``, and return the shards that are ready to be given up."""
         moving = self.moving
-        for shard, until_s in list(moving.items()):
-            if not shard.draining and (shard.owner is not None or shard.belongs_here or until_s <= now):
-                del moving[shard]
-                self._pauses.append(_Move(self._begun_s.pop(shard, now), now))
         if self._is_leaving():
             self._limit_pauses(now)
-        self._pauses = [move for move in self._pauses if now < self._end_of_pause_s(move)]
-        leaving = (shard for shard in self._shards if shard.epoch and shard.belongs_to and shard not in moving)
-        self.is_delayed = False
         limit = self._settings.handoffs_max
         if now < self._gentle_until_s and self._is_strained():
             limit = min(limit, ceil(_GENTLE_SHARE * len(self._shards)))
+        self._end_moves(now, limit)
+        self._pauses = [move for move in self._pauses if now < self._end_of_pause_s(move)]
+        leaving = self._leaving()
+        self.is_delayed = False
         for shard in leaving:
             if len(moving) + len(self._pauses) >= limit:
                 self._wait_for_room(now, chain([shard], leaving))
@@ -123,6 +124,28 @@ class Handoffs:
             self._asked.clear()
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
 
+    def _leaving(self) -> Iterator[Shard]:
+        """The shards that must go, and whose moves have not begun."""
+        return (shard for shard in self._shards if shard.epoch and shard.belongs_to and shard not in self.moving)
+
+    def _end_moves(self, now: float, limit: int) -> None:
+        """Begin a pause for each move that has ended. ``limit`` shards move at a time."""
+        ended = [
+            shard
+            for shard, until_s in self.moving.items()
+            if not shard.draining and (shard.owner is not None or shard.belongs_here or until_s <= now)
+        ]
+        if not ended:
+            return
+        for shard in ended:
+            del self.moving[shard]
+        rounds_left = ceil(len(list(self._leaving())) / limit)
+        round_s = (self._pauses_until_s - now) / max(rounds_left, 1)
+        for shard in ended:
+            begun_s = self._begun_s.pop(shard, now)
+            pause_max_s = max(round_s - (now - begun_s), _PAUSE_MIN_S)
+            self._pauses.append(_Move(begun_s, now, pause_max_s))
+
     def _wait_for_room(self, now: float, waiting: Iterable[Shard]) -> None:
         # A leaving node needs the other half for the remaining shards. Its time starts again after a delay.
         gentle_until_s = now + self._settings.drain_timeout_s / 2
@@ -140,7 +163,8 @@ class Handoffs:
             self._asked.clear()
 
     def _end_of_pause_s(self, move: _Move) -> float:
-        return min(move.ended_s + self._pause_s(move.ended_s - move.begun_s), self._pauses_until_s)
+        pause_s = min(self._pause_s(move.ended_s - move.begun_s), move.pause_max_s)
+        return min(move.ended_s + pause_s, self._pauses_until_s)
 
     def _limit_pauses(self, now: float) -> None:
         self._pauses_until_s = min(self._pauses_until_s, now + self._settings.handoff_warm_up_s)

@@ -40,7 +40,7 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     handoff_warm_up_s: float = 20.0
     """How long a hand-off waits for the next owner to load the shard's large entities, or 0 for no such warm-up. The
     owner serves them meanwhile. After this time, their calls wait for the rest of the load. A node that stops can take
-    this much longer. The pauses between hand-offs end after this time too.
+    this much longer. The pauses between hand-offs share this time.
     """
 
     handoff_drain_s: float = 2.0
