@@ -6,8 +6,9 @@ alone would let all of it go first, and refuse calls instead.
 The measure is the time that calls take. It shows a busy loop, busy peers and a busy database alike. Work that gives way
 takes at most four times as long, so it also ends if calls are slow for another reason.
 
-It almost stops while new work waits in a long backlog, because calls will fail unless that backlog shrinks. Once calls
-are refused, it goes on: it may be the start of the node that the cluster needs.
+It almost stops while new work waits in a long backlog, because calls will fail unless that backlog shrinks. Once a node
+refuses calls, its own replays and snapshots still wait. The work of other nodes goes on, and so does its help for a
+node that joins, because the cluster may need that node.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Strain:
     def level(self) -> float:
         """The level of the most strained node."""
         now_s = self._now_s()
-        if now_s < self._peers_backlog_until_s and not self.is_refusing:
+        if now_s < self._peers_backlog_until_s or self.is_refusing:
             return _BACKLOG_LEVEL
         return max(self.own_level, (self._peers_until_s - now_s) / _FADES_IN_S)
 

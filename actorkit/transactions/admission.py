@@ -171,7 +171,7 @@ class _Queue:
 
 
 class Admission:
-    """Begins the attempts of one node's transactions, in order for each bottleneck."""
+    """Begins the attempts of one node's transactions. Each bottleneck has a queue."""
 
     def __init__(
         self,

@@ -59,8 +59,21 @@ def test_a_node_that_refuses_work_does_not_hold_up_the_start_of_another():
     strain.note_backlog(inf)
     strain.note_backlog(1.0)
     assert strain.own_level == 1
-    strain.note_peer(2.0)
-    assert strain.level == 1
+    joining = Strain(lambda: 0.0)
+    joining.note_peer(strain.own_level)
+    assert joining.pause_s(0.25) == 0.75
+
+
+@pytest.mark.verifies("P9")
+def test_a_node_does_no_more_background_work_when_it_begins_to_refuse_calls():
+    now_s = 0.0
+    strain = Strain(lambda: now_s)
+    strain.note_backlog(1.0)
+    assert strain.pause_s(0.25) == 3
+    strain.note_backlog(inf)
+    assert strain.pause_s(0.25) == 3
+    now_s = 3.0
+    assert strain.pause_s(0.25) == 0
 
 
 def test_a_node_that_refuses_work_hands_off_to_a_joining_one_without_pauses(monkeypatch):
