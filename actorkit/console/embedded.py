@@ -13,6 +13,7 @@ from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.persistence.declaration import EntityType
+from actorkit.queries.cluster import OwnNode
 
 
 class Node(Client, Protocol):
@@ -41,7 +42,7 @@ def console_of(node: Node, activity: ActivityRecorder, *, read_only: bool) -> Co
         members=members,
         client=lambda: nullcontext(node),
         databases=lambda: node.projection_engines,
-        samples=(node.node.incarnation, activity.after),
+        own_node=OwnNode(lambda: node.node.incarnation, activity.after),
         read_only=read_only,
         node=node.runner.services.region,
     )

@@ -15,11 +15,10 @@ from actorkit.errors import EventError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.browsing import browser_of
 from actorkit.limits import list_limits
-from actorkit.operations.activity import Sample
 from actorkit.operations.members import members_of
 from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.declaration import EntityType
-from actorkit.queries.cluster import ClusterActivity
+from actorkit.queries.cluster import ClusterActivity, OwnNode
 from actorkit.queries.entities import count_entities
 from actorkit.queries.operators import described_pauses
 from actorkit.queries.replaying import Replayer
@@ -83,8 +82,7 @@ class Host:
     """Opens a client of the cluster for one action. Raises ``ConfigurationError`` if no node runs."""
     databases: Callable[[], Sequence[AsyncEngine]]
     """The databases of projections."""
-    samples: tuple[str, Callable[[int], list[Sample]]] | None = None
-    """A node's incarnation, and the function that returns its own samples."""
+    own_node: OwnNode | None = None
     read_only: bool = False
     node: CallTarget | None = None
     """Takes queries to runs, if the process is a node."""
@@ -103,7 +101,7 @@ class Source:
         self.host = host
         self.store = store
         self.replayer = Replayer(store)
-        self._activity = ClusterActivity(store, host.samples)
+        self._activity = ClusterActivity(store, host.own_node)
         self.activity = Cached(self._read_activity, reuse_max_s=2.0)
         self.entity_counts = Cached(lambda: count_entities(store))
         self.run_counts = Cached(lambda: count_runs(store))

@@ -7,7 +7,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import aiohttp
 import msgspec
@@ -106,11 +106,18 @@ class Point(msgspec.Struct):
     deliveries: int
 
 
+class OwnNode(NamedTuple):
+    """The node that runs in this process."""
+
+    incarnation: Callable[[], str]
+    """Returns its present incarnation. It gets a new one when it joins again."""
+    samples_after: Callable[[int], list[Sample]]
+
+
 class ClusterActivity:
     """Collects the samples of all nodes. It keeps those of a node that has gone, until they are ten minutes old."""
 
-    def __init__(self, store: Store, local: tuple[str, Callable[[int], list[Sample]]] | None = None) -> None:
-        """``local`` is the incarnation of this process's node, and the function that returns its samples."""
+    def __init__(self, store: Store, local: OwnNode | None = None) -> None:
         self._store = store
         self._local = local
         self.nodes: dict[str, NodeActivity] = {}
@@ -135,10 +142,11 @@ class ClusterActivity:
             await asyncio.gather(*(self._fetch(session, node) for node in self.nodes.values() if node.is_member))
 
     async def _fetch(self, session: aiohttp.ClientSession, node: NodeActivity) -> None:
-        after, problem = max(node.samples, default=0), ""
+        after = self._last_slot_of(node.member)
+        problem = ""
         samples: list[Sample] = []
-        if self._local is not None and self._local[0] == node.member.incarnation:
-            samples = self._local[1](after)
+        if self._local is not None and self._local.incarnation() == node.member.incarnation:
+            samples = self._local.samples_after(after)
         else:
             try:
                 path = f"/cluster/activity?after={after}"
@@ -149,6 +157,12 @@ class ClusterActivity:
                 problem = "does not answer"
         node.problem = problem
         node.samples.update((sample.slot, sample) for sample in samples)
+
+    def _last_slot_of(self, member: MemberView) -> int:
+        """A process that has joined again still has the samples of its earlier incarnations. They must count once."""
+        process = member.name, member.operations
+        lives = [each for each in self.nodes.values() if (each.member.name, each.member.operations) == process]
+        return max((slot for each in lives for slot in each.samples), default=0)
 
     def points(self) -> list[Point]:
         """The sums over all nodes, oldest first, up to the last interval that every answering node has reported."""

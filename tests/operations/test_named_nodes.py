@@ -7,6 +7,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 from urllib.parse import quote
 
@@ -14,10 +15,13 @@ import pytest
 from click.testing import CliRunner
 
 from actorkit.cli.main import main
+from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.operations import members_of, port
+from actorkit.operations.activity import SAMPLE_S, ActivityRecorder, Sample
 from actorkit.queries.cluster import ClusterActivity, drain_node
 from tests.compatibility.history import PROJECT, unpack_release
+from tests.console.visitor import Visitor
 from tests.operations.notes import ask, node
 from tests.support.waiting import until
 
@@ -73,17 +77,47 @@ async def test_a_restarted_node_is_not_taken_for_the_one_before(tmp_path, drains
         assert drains == ["a"]
 
 
+async def join_again(system):
+    """Return the node's new member."""
+    before = await member(system, system.node.name)
+    system.clustering.cluster._rejoin("a test")
+    system.clustering.cluster.look()
+    await until(lambda: all(each.node.incarnation != before.incarnation for each in system.members))
+    return await member(system, before.name)
+
+
 async def test_a_node_that_has_joined_again_is_measured_and_drained(tmp_path, drains):
     async with node(tmp_path, name="a") as a:
-        before = await member(a.system, "a")
-        a.system.clustering.cluster._rejoin("a test")
-        a.system.clustering.cluster.look()
-        await until(lambda: all(each.node.incarnation != before.incarnation for each in a.system.members))
-        after = await member(a.system, "a")
+        after = await join_again(a.system)
         activity = ClusterActivity(a.system.store)
         await activity.refresh([after])
         assert not activity.nodes[after.incarnation].problem
         await drain_node(a.system.store, after)
+        assert drains == ["a"]
+
+
+async def test_the_samples_of_a_node_that_has_joined_again_count_once(tmp_path, monkeypatch):
+    slot = int(time.time() // SAMPLE_S)
+    samples = [Sample(slot - 1, 5.0, commands=50)]
+    monkeypatch.setattr(ActivityRecorder, "after", lambda _, after: [each for each in samples if each.slot > after])
+    async with node(tmp_path, name="a") as a:
+        activity = ClusterActivity(a.system.store)
+        await activity.refresh([await member(a.system, "a")])
+        after = await join_again(a.system)
+        samples.append(Sample(slot, 5.0, commands=100))
+        await activity.refresh([after])
+        assert [point.commands_per_s for point in activity.points()] == [10, 20]
+
+
+@pytest.mark.dependency("jinja2")
+async def test_the_console_of_a_node_that_has_joined_again_knows_that_it_drains_itself(tmp_path, drains):
+    async with node(tmp_path, name="a") as a:
+        before = await member(a.system, "a")
+        visitor = await Visitor(a.system).sign_in(url("/cluster/drain", node=before.incarnation))
+        after = await join_again(a.system)
+        answer = await visitor.post("/cluster/drain", {"node": after.incarnation})
+        assert answer.status == 200
+        assert "a is leaving" in answer.text
         assert drains == ["a"]
 
 
