@@ -68,9 +68,10 @@ async def confirm_drain(page: Page) -> web.Response:
 async def drain(page: Page) -> web.Response:
     member = await _member(page)
     page.log_action("node.drain", [member.name])
-    await drain_node(page.source.store, member)
     own = page.source.host.own_node
-    if own is not None and own.incarnation() == member.incarnation:
+    is_own = own is not None and own.incarnation() == member.incarnation
+    await drain_node(page.source.store, member)
+    if is_own:
         # This process is about to exit, so it could not answer a redirect.
         others = [each for each in members_of(await page.source.host.members()).members if each.name != member.name]
         return page.render("drained.html", member=member, others=[each for each in others if each.operations])
