@@ -7,8 +7,8 @@ The measure is the time that calls take. It shows a busy loop, busy peers and a 
 takes at most four times as long, so it also ends if calls are slow for another reason.
 
 It almost stops while new work waits in a long backlog, because calls will fail unless that backlog shrinks. Once a node
-refuses calls, its own replays and snapshots still wait. The work of other nodes goes on, and so does its help for a
-node that joins, because the cluster may need that node.
+refuses calls, its own replays and snapshots still wait. It keeps sending views and shards to a joining node, and
+other nodes go on with their work, because the cluster may need the joining node.
 """
 
 from __future__ import annotations
