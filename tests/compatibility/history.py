@@ -12,10 +12,18 @@ from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
-COMMITS = {"0.1.0": "5eb834a", "0.1.1": "7f5fd7a", "0.2.0": "e6edec2", "0.3.0": "cd340414", "0.4.0": "8a27cc28"}
+COMMITS = {
+    "0.1.0": "5eb834a",
+    "0.1.1": "7f5fd7a",
+    "0.2.0": "e6edec2",
+    "0.3.0": "cd340414",
+    "0.4.0": "8a27cc28",
+    "0.5.0": "b2acdd4e",
+}
 """The commit of each release."""
-CLUSTER_RELEASES = ("0.1.1", "0.2.0", "0.3.0", "0.4.0")
+CLUSTER_RELEASES = ("0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 """The releases whose nodes can share a cluster with the working tree, oldest first."""
+PREVIOUS_RELEASE = CLUSTER_RELEASES[-1]
 
 
 def _git(commit, *arguments):

@@ -18,6 +18,7 @@ REVISION_DIGESTS = [
     "45e1f8ec6b2f",
     "f18dc2719956",
     "b8c650562b3e",
+    "f06a3d43d7f6",
 ]
 
 
