@@ -32,7 +32,7 @@ WORKERS ?= 2
 # Many slow tests wait for processes, leases and disks, so it takes three workers to keep two cores busy.
 # Each test then takes longer, so test-slow also allows it more time.
 SLOW_WORKERS ?= $(if $(filter 2,$(WORKERS)),3,$(WORKERS))
-# Any value makes test-pythons and test-compiled also run the repeats that CI leaves out.
+# Any value makes test-pythons and test-compiled also run the repeats that the release check leaves out.
 REPEATS ?=
 WITH_REPEATS := $(if $(REPEATS),--repeats)
 PYTEST_ARGS ?=
@@ -51,12 +51,15 @@ NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds test-repeats test-system nemesis test-newest test-lowest coverage
+# The tests that .ci/run leaves to .ci/release. pyproject.toml describes the markers.
+RELEASE_CHECK := (heavy or old_release or mutation)
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench compare plots format lock clean
+.PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
@@ -67,6 +70,10 @@ help:
 	@echo 'make test         run the fast tests: each feature and guarantee, in a few minutes (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-core    run the fast and thorough tests of the core: entities, the cluster, the read model and the journal'
 	@echo 'make test-slow    run the thorough and slow tests: edge cases, real processes, PostgreSQL, browsers, sweeps'
+	@echo 'make test-heavy   run the tests that take too much time for each change'
+	@echo 'make test-old-releases run the nodes and manuals of the releases before the previous one'
+	@echo 'make test-mutations break the product on purpose, and check that the tests notice'
+	@echo 'make test-outer-pythons test the details of CPython on $(OLDEST) and $(NEWEST)'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
 	@echo 'make test-compiled run the tests of the compiled modules on the compiled form'
 	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
@@ -74,7 +81,7 @@ help:
 	@echo 'make budgets      store these costs as the budgets that the tests enforce'
 	@echo 'make test-long    run the next seven targets'
 	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
-	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that CI leaves out'
+	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that the release check leaves out'
 	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
 	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
 	@echo 'make test-newest  run all but the long tests with the newest dependency versions'
@@ -93,15 +100,19 @@ help:
 run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
-# CONTRIBUTING.md describes the three tiers. PYTHONHASHSEED fixes the iteration order of sets.
+# CONTRIBUTING.md describes the tiers. PYTHONHASHSEED fixes the iteration order of sets.
 test: $(VENV)/.ready-to-test
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) --fast $(PYTEST_ARGS)
 
 test-core: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' --marked=core $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not $(RELEASE_CHECK) and not long' --marked=core $(PYTEST_ARGS)
 
-test-slow: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '(thorough or slow) and not long' $(PYTEST_ARGS)
+test-slow: MARKERS := (thorough or slow) and not $(RELEASE_CHECK)
+test-heavy: MARKERS := heavy
+test-old-releases: MARKERS := old_release
+test-mutations: MARKERS := mutation
+test-slow test-heavy test-old-releases test-mutations: $(VENV)/.ready-to-develop
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '$(MARKERS) and not long' $(PYTEST_ARGS)
 
 # pyproject.toml describes the markers that --marked selects.
 test-python-$(OLDEST): MORE := --marked=oldest_python
@@ -121,6 +132,12 @@ test-pythons:
 	$(MAKE) --keep-going $(ON_EACH_PYTHON) test-dependencies
 
 environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
+
+# The part of test-pythons that runs for each change. The empty MORE leaves only the tests that are marked each_python.
+test-outer-pythons: outer-environments
+	$(MAKE) --keep-going MORE= test-python-$(OLDEST) test-python-$(NEWEST)
+
+outer-environments: $(ENVIRONMENTS)/$(OLDEST)/.ready $(ENVIRONMENTS)/$(NEWEST)/.ready
 
 wheel:
 	@command -v $(firstword $(CC)) >/dev/null || { \

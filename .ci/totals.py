@@ -5,6 +5,8 @@ line ends the last stage. Each REPORT is the JUnit file of one run of pytest.
 
 A test may skip itself if the platform cannot run it ("platform: ...") or if the journal under test does not promise the
 behaviour ("not durable"). Any other reason, such as a missing server or browser, fails the build.
+
+A test over its limit of CPU time is listed, and fails nothing. ``tests/support/cpu_time.py`` finds those tests.
 """
 
 from __future__ import annotations
@@ -50,10 +52,26 @@ def print_test_times(reports: dict[str, ElementTree.ElementTree]) -> None:
     print()
 
 
+def print_heavy_tests(reports: dict[str, ElementTree.ElementTree]) -> None:
+    lines = []
+    for report in reports.values():
+        for case in report.iter("testcase"):
+            excess = case.find("properties/property[@name='cpu_over_limit']")
+            if excess is not None:
+                lines.append(f"too heavy: {name_of(case)}: {excess.get('value')}")
+    if lines:
+        print(*lines, "Make each test lighter, or mark it `heavy`. CONTRIBUTING.md has the rules.\n", sep="\n")
+
+
+def name_of(case: ElementTree.Element) -> str:
+    return f"{case.get('classname')}::{case.get('name')}"
+
+
 def main(stages: Path, paths: list[Path]) -> int:
     reports = {path.stem: ElementTree.parse(path) for path in paths if path.exists()}
     print_stages(stages)
     print_test_times(reports)
+    print_heavy_tests(reports)
     passed = failed = skipped = left_out = 0
     for path in paths:
         if path.stem not in reports:
@@ -61,7 +79,7 @@ def main(stages: Path, paths: list[Path]) -> int:
             failed += 1
             continue
         for case in reports[path.stem].iter("testcase"):
-            name = f"{case.get('classname')}::{case.get('name')}"
+            name = name_of(case)
             if case.find("failure") is not None or case.find("error") is not None:
                 print(f"failed: {name}")
                 failed += 1

@@ -15,6 +15,7 @@ import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from actorkit import logs
+from tests.support.cpu_time import CpuTime
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.leases import long_lease
@@ -54,6 +55,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("timeout"):
         config.pluginmanager.register(Hangs())
+    config.pluginmanager.register(CpuTime())
     if config.getoption("fast"):
         config.pluginmanager.register(FastTier())
     if config.getoption("marked"):
@@ -66,9 +68,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("pure")])
         items[:] = [item for item in items if not item.get_closest_marker("pure")]
     for item in items:
-        repeats = [pattern for mark in item.iter_markers("long_cases") for pattern in mark.args]
-        if any(fnmatchcase(item.callspec.id, pattern) for pattern in repeats):
-            item.add_marker("long")
+        for tier in ("heavy", "long"):
+            patterns = [pattern for mark in item.iter_markers(f"{tier}_cases") for pattern in mark.args]
+            if any(fnmatchcase(item.callspec.id, pattern) for pattern in patterns):
+                item.add_marker(tier)
         if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
             item.add_marker("randomized")
             if is_hypothesis_test(item.obj):

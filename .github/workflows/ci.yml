@@ -20,7 +20,7 @@ jobs:
       image: python:3.11-bookworm
       # The tests kill processes, and an init process must reap their orphans. Chromium needs the shared memory.
       options: --init --shm-size=1g
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:

@@ -9,6 +9,25 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [run, heavy, old-releases, mutations, pythons, compiled]
+    # ci.yml has the reasons for this container and this checkout.
+    runs-on: ubuntu-latest
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size=1g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let git read the checkout, which belongs to another user
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/release ${{ matrix.part }}
+
   pure:
     runs-on: ubuntu-latest
     timeout-minutes: 10
@@ -42,7 +61,7 @@ jobs:
 
   draft:
     if: github.ref_type == 'tag'
-    needs: [pure, compiled]
+    needs: [check, pure, compiled]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     permissions:

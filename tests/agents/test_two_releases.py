@@ -9,7 +9,7 @@ import pytest
 
 from tests.compatibility.history import PROJECT, unpack_release
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
 def turn(release, directory):

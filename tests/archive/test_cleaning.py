@@ -322,6 +322,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_release_0_2_0_reads_a_cleaned_archive(store, url, cold, tmp_path):
     for streams in (["run/a"], ["run/b", "jar/stays"], ["run/c"]):
         for sequence in range(3):

@@ -37,6 +37,7 @@ async def test_no_newer_event_is_stored_before_old_releases_are_locked_out(servi
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_an_old_node_can_come_back_until_the_first_hold(tmp_path):
     own = settings(tmp_path)
     async with serving(own) as service, processes(tmp_path, ["old"], journal=own.journal, shards=own.shards) as nodes:

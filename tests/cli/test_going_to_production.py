@@ -21,6 +21,7 @@ import pytest
 from tests.alerts.prometheus import RULES, promtool
 from tests.cli.processes import environment
 from tests.docs.pages import blocks, save_files
+from tests.support.programs import required
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
@@ -106,7 +107,8 @@ class Site:
 
 @pytest.mark.timeout(600)
 def test_from_an_empty_folder_to_a_rolling_deploy(postgres, tmp_path):
-    nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or pytest.skip("nginx is not on the PATH")
+    nginx = required("nginx")
+    required("curl")
     with ExitStack() as opened:
         site = Site(tmp_path, postgres, opened)
         save_files(CLUSTER, tmp_path)

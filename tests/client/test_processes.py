@@ -200,6 +200,7 @@ def test_an_idle_client_holds_one_connection(site, postgres):
     block_until(lambda: asyncio.run(connections()) == 0)
 
 
+@pytest.mark.old_release
 def test_a_client_calls_and_follows_through_a_node_of_0_1_1(tmp_path):
     site = Site(tmp_path, f"sqlite:///{tmp_path}/stock.db")
     old = (tmp_path / "stock.py").read_text().replace("Client, ", "").replace("client = Client(JOURNAL)", "")

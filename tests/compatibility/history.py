@@ -10,6 +10,8 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
 COMMITS = {
@@ -24,6 +26,12 @@ COMMITS = {
 CLUSTER_RELEASES = ("0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 """The releases whose nodes can share a cluster with the working tree, oldest first."""
 PREVIOUS_RELEASE = CLUSTER_RELEASES[-1]
+
+
+def with_previous(*releases):
+    """The cases of a test that runs a release. Each change runs the previous one, and the release check the others."""
+    older = [pytest.param(each, marks=pytest.mark.old_release) for each in releases if each != PREVIOUS_RELEASE]
+    return [*older, PREVIOUS_RELEASE]
 
 
 def _git(commit, *arguments):

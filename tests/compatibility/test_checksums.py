@@ -9,7 +9,7 @@ import pytest
 from tests.compatibility.history import unpack_release
 from tests.replication.kit import cli
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, pytest.mark.asyncio]
 
 PROGRAM = """
 import asyncio, sys

@@ -14,7 +14,7 @@ from tests.compatibility.old_programs import old
 from tests.compatibility.rolling_failures import SETTINGS, SHARDS, rolling_billing
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, *ON_EACH_ENGINE]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, *ON_EACH_ENGINE]
 
 
 async def test_an_old_node_lists_no_mark_and_finishes_the_step_after_a_rollback(tmp_path, url, monkeypatch):

@@ -38,6 +38,7 @@ def released(tmp_path_factory):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 @pytest.mark.short_lease
 async def test_a_feature_waits_for_old_nodes_to_stop_and_then_locks_them_out(released, url):
     async with old(released, OLD_NODE, url) as node, opened(url) as store:

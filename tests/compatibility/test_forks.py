@@ -12,7 +12,7 @@ from tests.compatibility.mixed_runs import ON_EACH_ENGINE, id_on, shown
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, *ON_EACH_ENGINE]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, *ON_EACH_ENGINE]
 
 
 async def test_a_fork_that_copies_effects_needs_force_beside_an_old_node(tmp_path, url):

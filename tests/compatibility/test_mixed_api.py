@@ -1,4 +1,4 @@
-"""An HTTP API in front of a real node of release 0.3.0."""
+"""An HTTP API in front of a real node of a release."""
 
 import inspect
 
@@ -9,14 +9,15 @@ from actorkit import ActorSystem
 from actorkit.http import Allow, Api, ApiSettings
 from tests.compatibility import approved_orders
 from tests.compatibility.approved_orders import Approval, approved_order
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.old_programs import old
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
 
-async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_path):
+@pytest.mark.parametrize("release", with_previous("0.3.0"))
+async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, name="new", owns=False)
     api = Api(
@@ -34,7 +35,7 @@ async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_
     async def about():
         return (await http.get("/status")).json()["waits"].get("approval")
 
-    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(approved_orders), url) as node:
+    async with old(unpack_release(release, tmp_path / release), inspect.getsource(approved_orders), url) as node:
         assert node.ready, node.said
         async with system, http:
             await until(is_started)

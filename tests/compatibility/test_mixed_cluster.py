@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from actorkit.sharding.placement import place
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release
+from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
 from tests.processes.nodes import processes
 from tests.processes.rolling_upgrades import Cluster, everything_was_done_once
 from tests.support.partitions import journal_in_schemas
@@ -17,13 +17,11 @@ pytestmark = [
     pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
     pytest.mark.timeout(300),
 ]
-VERSIONS = [*(pytest.param(each, marks=pytest.mark.long) for each in CLUSTER_RELEASES[:-1]), CLUSTER_RELEASES[-1]]
-"""CI runs the newest release, on one engine."""
 
 
-@pytest.mark.long_cases("*-sqlite")
+@pytest.mark.long_cases("*-sqlite", "0.[1-3].*")
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", with_previous(*CLUSTER_RELEASES))
 async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, version, engine, request):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:
@@ -41,6 +39,7 @@ async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluste
         await everything_was_done_once(nodes, cluster.callers, versions={1})
 
 
+@pytest.mark.old_release
 async def test_shards_are_placed_by_partition_only_while_no_node_of_0_3_0_owns_any(tmp_path, postgres):
     released, shards, partitions = unpack_release("0.3.0", tmp_path / "0.3.0"), 32, 8
     names, journal = ["n1", "n2"], journal_in_schemas(postgres, partitions, shards=shards)

@@ -16,7 +16,7 @@ from tests.compatibility.mixed_queues import queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
 async def waiting_in(system, kind, name):

@@ -1,4 +1,4 @@
-"""Finished runs return their tickets in a cluster with a real node of release 0.3.0."""
+"""Finished runs return their tickets in a cluster with a real node of a release."""
 
 import inspect
 from itertools import count
@@ -10,7 +10,7 @@ from actorkit.workers import read_pool
 from actorkit.workflow.per_node import worker_links
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from tests.compatibility import paused_queues as app
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_queues import is_on_new, queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
@@ -26,13 +26,16 @@ pytestmark = [
 ]
 
 
-async def test_tickets_return_to_either_release_and_from_either_even_if_the_call_is_lost(tmp_path, url, monkeypatch):
+@pytest.mark.parametrize("release", with_previous("0.3.0"))
+async def test_tickets_return_to_either_release_and_from_either_even_if_the_call_is_lost(
+    tmp_path, url, monkeypatch, release
+):
     app.EFFECTS.clear()
     answered, loses = [], set()
     return_tickets = WorkerLinks.return_tickets
     monkeypatch.setattr(WorkerLinks, "return_tickets", lambda *args: None if loses else return_tickets(*args))
     monkeypatch.setattr(worker_links, "_log_lost_return", lambda answer: answered.append(answer.exception()))
-    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(app), url) as node:
+    async with old(unpack_release(release, tmp_path / release), inspect.getsource(app), url) as node:
         assert node.ready, node.said
         async with ActorSystem(url, name="new", shards=app.SHARDS, settings=app.SETTINGS) as system:
             await until(lambda: system.region.served_shards)

@@ -1,4 +1,4 @@
-"""Transactions and views between a real node of release 0.3.0 and the working tree, and after a rollback."""
+"""Transactions and views between a real node of a release and the working tree, and after a rollback."""
 
 import inspect
 from functools import partial
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from actorkit import ActorSystem, IdempotencyKeyReused, writes
 from tests.compatibility import shared_tills
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, audit, transfer, viewed
@@ -21,10 +21,11 @@ COINS = 1_500
 """Enough for a snapshot, and for a state so large that a transaction of 0.3.0 does not copy it."""
 
 
+@pytest.mark.parametrize("release", with_previous("0.3.0"))
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
-async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(tmp_path, url):
-    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(shared_tills), url) as node:
+async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(tmp_path, url, release):
+    async with old(unpack_release(release, tmp_path / release), inspect.getsource(shared_tills), url) as node:
         assert node.ready, node.said
         on_old = partial(call_old, node)
         async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
@@ -57,7 +58,7 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
             await shows(partial(on_old, viewed), balances)
             assert await audit(system, middle) == [COINS + 4, 1494]
 
-            # The old node owns both entities, and knows nothing of tokens.
+            # The old node owns both entities. One of 0.3.0 knows nothing of tokens.
             for cents in [1, -1] * 10:
                 balances[first] -= cents
                 balances[last] += cents
@@ -78,6 +79,7 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
         await shows(partial(on_old, viewed), {first: 1491, middle: 1490, last: 1519})
 
 
+@pytest.mark.old_release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
 async def test_only_a_setting_ends_the_rollback_of_a_journal_with_old_transactions(tmp_path, url, monkeypatch):

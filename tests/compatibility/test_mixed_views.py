@@ -1,4 +1,4 @@
-"""Views in a cluster of release 0.4.0 and the working tree, whose applications compute different values."""
+"""Views in a cluster of a release and the working tree, whose applications compute different values."""
 
 import asyncio
 import inspect
@@ -10,7 +10,7 @@ import pytest
 from actorkit import ActorSystem
 from actorkit.readmodel import replicator
 from tests.compatibility import shared_tills
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, viewed
@@ -22,10 +22,11 @@ METHOD = "def cents(self) -> int:\n        return "
 
 
 @pytest.mark.verifies("P6")
-async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tmp_path):
+@pytest.mark.parametrize("release", with_previous("0.4.0"))
+async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     negated = inspect.getsource(shared_tills).replace(METHOD, METHOD + "-")
-    async with old(unpack_release("0.4.0", tmp_path / "0.4.0"), negated, url) as node:
+    async with old(unpack_release(release, tmp_path / release), negated, url) as node:
         assert node.ready, node.said
         viewed_on_old = partial(call_old, node, viewed)
         async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
@@ -45,7 +46,7 @@ async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tm
 
 
 @pytest.mark.long_cases("0.3.0")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", with_previous("0.3.0", "0.4.0"))
 async def test_an_older_node_joins_nodes_that_send_packs_and_takes_over_from_them(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     ids = [f"t{number}" for number in range(8)]

@@ -265,6 +265,7 @@ async def test_a_node_whose_store_lacks_promises_is_treated_like_an_old_node(url
         await ActorSystem(Wrapper(journal_from_url(url))).start()
 
 
+@pytest.mark.old_release
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, version, url, quick_polls):
     async with old(releases[version], OLD_STEPS, url) as node, opened(url) as store:
@@ -278,6 +279,7 @@ async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, versi
         assert await parts_of(store).members.list_members() == []
 
 
+@pytest.mark.old_release
 @pytest.mark.long_cases("sqlite-*")
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up(releases, version, url, quick_polls):
@@ -291,6 +293,7 @@ async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up
             assert await node.wait() == 70
 
 
+@pytest.mark.old_release
 @pytest.mark.long_cases("postgres-*")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("version", VERSIONS)
@@ -331,6 +334,7 @@ async def test_transactions_wait_for_an_old_node_and_then_keep_it_out(releases, 
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_an_old_client_is_treated_like_an_old_node(releases, tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with ActorSystem(url, shards=2) as system:
@@ -346,6 +350,7 @@ async def test_an_old_client_is_treated_like_an_old_node(releases, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_old_commands_refuse_the_journal_its_copy_and_its_restored_backup(releases, tmp_path, postgres):
     file, copy = tmp_path / "journal.db", f"{postgres.url}&schema={postgres.new_schema()}"
     async with opened(f"sqlite:///{file}") as source:

@@ -16,7 +16,7 @@ from tests.compatibility.old_programs import old
 from tests.compatibility.owned_steps import lock, mixed_locked, mixed_parent, mixed_push
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, *ON_EACH_ENGINE]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, *ON_EACH_ENGINE]
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from tests.compatibility.old_programs import OLD_NODE, old
 from tests.compatibility.rolling_steps import POOL, rolling, rolling_encode
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, *ON_EACH_ENGINE]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, *ON_EACH_ENGINE]
 
 
 @pytest.fixture(scope="module")

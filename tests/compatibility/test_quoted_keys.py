@@ -8,7 +8,7 @@ from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import old
 from tests.docs.pages import PROJECT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 PROGRAM = """
 import asyncio, sys, httpx

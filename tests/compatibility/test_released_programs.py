@@ -20,7 +20,7 @@ import actorkit
 from actorkit.cli.main import main
 from tests.capacity_service.service import serving, settings
 from tests.cli.processes import ACTORKIT, PROJECT, finished, started
-from tests.compatibility.history import released_file, unpack_release
+from tests.compatibility.history import released_file, unpack_release, with_previous
 from tests.docs.pages import DOCS, RUN, follow
 
 pytestmark = pytest.mark.thorough
@@ -97,7 +97,7 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", MANUALS)
+@pytest.mark.parametrize("release", with_previous(*MANUALS))
 def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
     manual, *later = [unpack_release(each, tmp_path / each) / "docs" for each in MANUALS[MANUALS.index(release) :]]
     pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]

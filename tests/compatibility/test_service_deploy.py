@@ -19,6 +19,7 @@ from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.old_release,
     pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
     pytest.mark.timeout(300),
 ]

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.old_programs import old
 from tests.docs.pages import PROJECT
 
@@ -87,6 +87,7 @@ async def keys(release, url, words, program=PROGRAM):
     return json.loads(out.splitlines()[-1])
 
 
+@pytest.mark.old_release
 async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(released, tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     removed = await keys(released, url, "forever finish reused")
@@ -99,7 +100,8 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
     assert await keys(released, url, "keep finish reused new") == begun
 
 
-@pytest.mark.parametrize("version", ["0.4.0", pytest.param("0.3.0", marks=pytest.mark.long)])
+@pytest.mark.long_cases("0.3.0")
+@pytest.mark.parametrize("version", with_previous("0.3.0", "0.4.0"))
 async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_path, version):
     release = unpack_release(version, tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"
@@ -109,12 +111,14 @@ async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_pa
     assert await keys(release, url, "forever finish old new loop") == continued
 
 
+@pytest.mark.old_release
 async def test_a_run_without_keep_has_its_keys_after_a_rollback(released, tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     begun = await keys(PROJECT, url, "forever begin new")
     assert await keys(released, url, "forever finish new") == begun
 
 
+@pytest.mark.old_release
 async def test_a_later_history_that_begins_beside_an_old_node_has_the_keys_of_that_node(released, tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with old(released, PROGRAM, f"{url} keep serve") as node:
@@ -160,6 +164,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.old_release
 async def test_a_journal_of_0_1_1_keeps_the_keys_of_that_release_until_a_setting_ends_that(tmp_path):
     release = unpack_release("0.1.1", tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"

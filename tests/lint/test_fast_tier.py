@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.selection import LATER_MARKS, is_in_a_later_tier
+from tests.support.selection import LATER_MARKS, RELEASE_CHECK, is_in_a_later_tier
 
 TESTS = Path(__file__).parents[1]
 GUARANTEES = TESTS.parent / "docs" / "explanation" / "guarantees.md"
@@ -61,6 +61,25 @@ def test_every_folder_has_a_fast_test() -> None:
     folders = {file.parent for file in TESTS.rglob("test_*.py")}
     missing = {folder.relative_to(TESTS).as_posix() for folder in folders if not has_fast_test(folder)}
     assert missing == FOLDERS_LEFT_OUT.keys()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("guarantee", GUARANTEES_LEFT_OUT)
+def test_a_guarantee_without_a_fast_test_is_still_tested_for_each_change(guarantee: str) -> None:
+    moved = re.compile(rf"pytest\.mark\.({'|'.join(RELEASE_CHECK)}|long)")
+    kept = []
+    for file in TESTS.rglob("test_*.py"):
+        source = file.read_text(encoding="utf-8")
+        if f'verifies("{guarantee}"' not in source:
+            continue
+        statements = ast.parse(source).body
+        if any(moved.search(ast.unparse(node)) for node in statements if isinstance(node, ast.Assign)):
+            continue
+        for node in statements:
+            decorators = "\n".join(map(ast.unparse, getattr(node, "decorator_list", [])))
+            if f"verifies('{guarantee}'" in decorators and not moved.search(decorators):
+                kept.append(node.name)
+    assert kept
 
 
 @pytest.mark.thorough

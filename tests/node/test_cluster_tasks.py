@@ -98,6 +98,7 @@ async def test_fences_rise_through_a_copy_to_postgresql(tmp_path, postgres):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_a_task_runs_beside_an_older_node_that_owns_all_shards(tmp_path):
     journal = f"sqlite:///{tmp_path}/tasks.db"
     members = []

@@ -313,6 +313,7 @@ async def test_the_synchronous_client_and_a_followed_event_have_the_context(tmp_
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_0_1_1_handles_calls_and_opens_a_journal_with_context(tmp_path):
     released, url = unpack_release("0.1.1", tmp_path / "0.1.1"), f"sqlite:///{tmp_path}/j.db"
     program = Path(__file__).with_name("context_program.py")

@@ -174,6 +174,7 @@ run(main(*sys.argv[1:]))
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 @pytest.mark.parametrize(("command", "console"), [("new", "on"), ("new", "off"), ("0.2.0", "on")])
 @pytest.mark.short_lease
 def test_drain_stops_the_right_node_during_an_upgrade(tmp_path, command, console):

@@ -104,6 +104,7 @@ async def test_a_clone_of_home_does_not_reach_the_originals_partitions(postgres)
     await succeeds("check", urls[0])
 
 
+@pytest.mark.old_release
 @pytest.mark.parametrize("release", [pytest.param("0.1.1", marks=pytest.mark.long), "0.2.0"])
 async def test_an_earlier_release_opens_no_partition(postgres, tmp_path, release):
     released, urls = unpack_release(release, tmp_path), schema_urls(postgres, 2)

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.processes.link_runs import run
+from tests.processes.link_runs import run, skip_without_namespaces
 from tests.processes.namespaces import inside, why_not
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -20,8 +20,8 @@ def faults(links: str, *names: str) -> list[str]:
 
 
 @pytest.mark.verifies("P11", "partitions and one-way loss between network namespaces")
-@pytest.mark.skipif(why_not() != "", reason=f"platform: no network namespaces: {why_not()}")
 def test_a_cluster_survives_partitions_between_network_namespaces() -> None:
+    skip_without_namespaces()
     run(inside(faults("namespaces", "partition", "deaf", "mute", "non-transitive", "flapping")))
 
 

@@ -52,6 +52,7 @@ async def test_entries_leave_with_a_killed_process_and_a_closed_client(tmp_path)
     assert not any(b"garden" in file.read_bytes() for file in tmp_path.glob("journal.db*") if file.is_file())
 
 
+@pytest.mark.old_release
 async def test_a_released_node_and_a_client_are_sent_nothing(tmp_path, monkeypatch):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), OLD_NODE, url) as released:

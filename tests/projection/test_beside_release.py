@@ -17,7 +17,7 @@ from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 PATIENT = SystemSettings(
     cluster=ClusterSettings(lease_s=600, patience_s=600), persistence=PersistenceSettings(deadline_default_s=60)

@@ -207,12 +207,14 @@ async def test_a_separate_process_that_passes_an_event_of_a_later_release_leaves
         assert "rebuild" in await tables.problem(after)
 
 
+@pytest.mark.mutation
 def test_a_mutation_that_forgets_a_paused_node_is_caught(monkeypatch):
     monkeypatch.setattr(NodeShards, "_note_earlier_nodes", lambda self: None)
     with pytest.raises(AssertionError):
         test_the_switch_waits_for_an_old_node_that_has_vanished_without_leaving(monkeypatch, Status.UP, "1:db", True)
 
 
+@pytest.mark.mutation
 @on_sqlite
 async def test_a_mutation_that_never_covers_a_node_without_projections_is_caught(nodes, monkeypatch):
     monkeypatch.setattr(event_sources, "_STARTING_S", 0)

@@ -147,6 +147,7 @@ def _without_withholding(merge):
     return mutated
 
 
+@pytest.mark.mutation
 @pytest.mark.parametrize(
     ("name", "mutation"), [("_settle", lambda *_: None), ("merge", _without_withholding(Replica.merge))]
 )

@@ -248,6 +248,7 @@ def replies_skip_their_casters(monkeypatch):
 
 
 @pytest.mark.thorough
+@pytest.mark.mutation
 @pytest.mark.parametrize(
     ("mutate", "name", "finding"),
     [

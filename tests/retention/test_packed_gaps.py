@@ -135,6 +135,7 @@ async def test_packed_gaps_agree_with_a_model(database, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):
     released, store = unpack_release("0.2.0", tmp_path / "released"), journal_from_url(database.url)
     await store.open(1)

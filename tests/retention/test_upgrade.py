@@ -10,7 +10,7 @@ from tests.compatibility.old_programs import OLD_NODE, old
 from tests.retention.deleting import OFTEN
 from tests.retention.kit import Notebook, faults_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
 async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_grant(postgres, tmp_path):

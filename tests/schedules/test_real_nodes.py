@@ -178,6 +178,7 @@ async def old_node(release, url):
     assert process.returncode == 0
 
 
+@pytest.mark.old_release
 @pytest.mark.parametrize(
     "url",
     [pytest.param("sqlite", marks=pytest.mark.slow), pytest.param("postgresql", marks=pytest.mark.long)],

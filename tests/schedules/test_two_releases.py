@@ -20,7 +20,7 @@ from tests.schedules.released_node import sched_released, schedules
 from tests.support.dates import distant_yearly_cron
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
 @asynccontextmanager

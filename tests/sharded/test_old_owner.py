@@ -10,7 +10,7 @@ from tests.compatibility.old_programs import OLD_NODE, old
 from tests.sharded.actors import Probe
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
 @pytest.mark.timeout(300)

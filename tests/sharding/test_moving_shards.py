@@ -180,14 +180,17 @@ def found(seeds: Collection[int], **more: Any) -> str:
     return ""
 
 
+@pytest.mark.mutation
 def test_the_model_finds_that_calls_overtake_each_other_where_they_are_not_held_back() -> None:
     assert "out of order" in found(range(60), routing_type=Unordered)
 
 
+@pytest.mark.mutation
 def test_the_model_finds_that_calls_are_run_twice_where_attempts_are_not_counted() -> None:
     assert "twice" in found(range(60), routing_type=Forgetful)
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 def test_the_model_finds_that_calls_overtake_each_other_where_tenures_are_not_looked_at() -> None:
     assert "out of order" in found((50, *range(100)), tenures=False)

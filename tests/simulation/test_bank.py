@@ -93,6 +93,7 @@ def test_each_account_alone_is_linearizable() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("switch", BANK_SWITCHES, ids=lambda switch: switch.name.replace(" ", "-"))
 def test_without_a_protection_of_transactions_its_violation_is_found(switch: BankSwitch, sim_seed: int) -> None:

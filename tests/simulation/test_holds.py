@@ -24,6 +24,7 @@ def test_the_shop_follows_its_model_under_faults(offset, sim_seed):
     assert not findings, "\n".join(findings)
 
 
+@pytest.mark.mutation
 @pytest.mark.pure
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("name", slow_after(0, MUTATIONS, long_after=4))

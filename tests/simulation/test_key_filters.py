@@ -23,6 +23,7 @@ def test_no_repeated_key_is_missed_while_filters_load_expire_and_overflow(block,
     assert set(did) == {"loading", "loaded", "gave up", "key expired"}
 
 
+@pytest.mark.mutation
 @pytest.mark.pure
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("name", MUTATIONS)

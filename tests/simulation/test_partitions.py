@@ -68,6 +68,7 @@ def test_one_seed_gives_one_run_with_partitions() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.parametrize("switch", PARTITION_SWITCHES, ids=lambda switch: switch.name.replace(" ", "-"))
 def test_without_a_protection_of_partitions_its_violation_is_found(switch: PartitionSwitch, sim_seed: int) -> None:
     seeds = range(sim_seed, sim_seed + SEEDS_MAX)

@@ -218,6 +218,7 @@ def test_the_invariants_hold(scenario, sim_seed):
     play(scenario, sim_seed)
 
 
+@pytest.mark.mutation
 @pytest.mark.parametrize("name", slow_after(1, MUTATIONS))
 def test_a_missing_guard_is_noticed(name, sim_seed):
     scenario, invariant, *mutation = MUTATIONS[name]

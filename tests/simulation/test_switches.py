@@ -32,12 +32,14 @@ def test_the_docs_name_every_switch() -> None:
     assert rows == [(switch.name, switch.turns_off) for switch in SWITCHES]
 
 
+@pytest.mark.mutation
 @pytest.mark.verifies("P8")
 @by_name(in_ci=6)
 def test_without_a_protection_its_violation_is_found(switch: Switch, sim_seed: int) -> None:
     assert seeds_needed(switch, first=sim_seed, seeds_max=SEEDS_MAX) is not None
 
 
+@pytest.mark.mutation
 @by_name(in_ci=1)
 def test_with_the_protection_the_same_plans_find_nothing(switch: Switch, sim_seed: int) -> None:
     simulation = switch.protected

@@ -187,6 +187,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.old_release
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize("is_async", [False])
 async def test_this_release_and_0_3_0_find_each_others_outcomes(tenants, tmp_path, keys_of_0_4_0):

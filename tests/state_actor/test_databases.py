@@ -227,6 +227,7 @@ async def test_diff_compares_the_latest_states(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_release_0_4_0_runs_beside_it_and_its_tools_read_the_journal(tmp_path):
     released = unpack_release("0.4.0", tmp_path / "released")
     url = f"sqlite:///{tmp_path}/journal.db"

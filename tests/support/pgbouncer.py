@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.postgres import PostgresServer
+from tests.support.programs import required
 
 
 def _listens(path: Path) -> bool:
@@ -22,8 +23,7 @@ def _listens(path: Path) -> bool:
 @contextmanager
 def running_pgbouncer(server: PostgresServer, mode: str) -> Iterator[str]:
     """Yields the URL of the server's database through the pooler."""
-    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program is not None, "PgBouncer is not installed: apt-get install pgbouncer"
+    program = required("pgbouncer")
     user = "nobody" if os.geteuid() == 0 else None
     with tempfile.TemporaryDirectory(prefix="actorkit-pgbouncer-") as name:
         directory = Path(name)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import pwd
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -21,7 +20,7 @@ from typing import IO
 
 import psutil
 
-from tests.support.programs import directory_of
+from tests.support.programs import directory_of, required
 from tests.support.waiting import block_until
 
 __all__ = ["PostgresServer", "programs_for", "running_server"]
@@ -192,9 +191,7 @@ def programs_for(directory: Path, user: str | None) -> Path:
     """The directory of the server's programs, which are installed once more where the user cannot reach them."""
     installed = directory_of("postgresql")
     if not installed.exists():
-        on_path = shutil.which("postgres")
-        assert on_path is not None, "PostgreSQL is not installed: see tests/support/programs.py, or put one on the PATH"
-        return Path(on_path).resolve().parent
+        return Path(required("postgres")).resolve().parent
     try:
         command = [installed / "bin" / "postgres", "--version"]
         subprocess.run(command, user=user, cwd="/", check=True, stdout=subprocess.DEVNULL)

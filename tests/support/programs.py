@@ -8,8 +8,9 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest import SkipTest
 
-__all__ = ["directory_of", "node_environment"]
+__all__ = ["directory_of", "node_environment", "required"]
 
 _VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
@@ -22,6 +23,16 @@ _PYTHON_GENERATOR = ["openapi-python-client==0.29.1", "ruamel.yaml==0.19.1", "sh
 def directory_of(program: str) -> Path:
     """Where the program is installed, if conda-forge could be reached."""
     return Path(sys.prefix) / "programs" / program
+
+
+def required(program: str) -> str:
+    """Return the path of a program, or skip the test if it is missing. CI counts such a skip as a failure."""
+    folders = [str(directory_of(program) / "bin"), os.environ["PATH"], "/usr/sbin"]
+    path = shutil.which(program, path=os.pathsep.join(folders))
+    if path is None:
+        # pytest takes this for a skip. The module also runs where pytest is not installed.
+        raise SkipTest(f"{program} is not on the PATH. CONTRIBUTING.md says how to install it.")
+    return path
 
 
 def node_environment() -> dict[str, str]:

@@ -1,17 +1,16 @@
 """A real Redis server."""
 
-import shutil
 import subprocess
 from contextlib import contextmanager
 
 from tests.processes.ports import free_port
-from tests.support.programs import directory_of
+from tests.support.programs import required
 
 
 @contextmanager
 def redis_server(directory):
     """Yields the URL of a server that stores nothing."""
-    program = shutil.which("redis-server", path=directory_of("redis-server") / "bin") or "redis-server"
+    program = required("redis-server")
     port = free_port()
     command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as server:

@@ -15,7 +15,9 @@ from pathlib import Path
 
 import pytest
 
-LATER_TIERS = ("thorough", "slow", "long")
+RELEASE_CHECK = ("heavy", "old_release", "mutation")
+"""The markers that move a test from ``.ci/run`` to ``.ci/release``."""
+LATER_TIERS = ("thorough", "slow", *RELEASE_CHECK, "long")
 """The markers that take a test out of ``make test``."""
 LATER_MARKS = {f"pytest.mark.{tier}" for tier in LATER_TIERS}
 

@@ -276,6 +276,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 @on_sqlite
 async def test_release_0_2_0_cannot_load_cursors_that_would_make_it_repeat_events(scribe, journal, url, tmp_path):
     release, pipe = unpack_release("0.2.0", tmp_path), asyncio.subprocess.PIPE

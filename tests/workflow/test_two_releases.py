@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import PROJECT, unpack_release
+from tests.compatibility.history import PROJECT, unpack_release, with_previous
 
 pytestmark = pytest.mark.slow
 
@@ -27,6 +27,7 @@ def play(release, directory, part):
     return json.loads(done.stdout)
 
 
+@pytest.mark.old_release
 def test_runs_of_0_1_1_continue_under_the_rules_that_they_began_with(tmp_path):
     released = unpack_release("0.1.1", tmp_path / "0.1.1")
     assert play(released, tmp_path, "start") == [["child compensated", "first", "nag", "refund"], []]
@@ -34,6 +35,7 @@ def test_runs_of_0_1_1_continue_under_the_rules_that_they_began_with(tmp_path):
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["last"], "last"]]
 
 
+@pytest.mark.old_release
 def test_0_1_1_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_new_rules(tmp_path):
     released = unpack_release("0.1.1", tmp_path / "0.1.1")
     assert play(PROJECT, tmp_path, "start") == [["child compensated", "first", "nag"], []]
@@ -41,10 +43,11 @@ def test_0_1_1_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_ne
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
 
 
-@pytest.mark.parametrize("starts", ["0.2.0", "the working tree"])
-def test_0_2_0_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, starts):
-    released = unpack_release("0.2.0", tmp_path / "0.2.0")
-    first, second = (released, PROJECT) if starts == "0.2.0" else (PROJECT, released)
+@pytest.mark.parametrize("starts", ["the release", "the working tree"])
+@pytest.mark.parametrize("release", with_previous("0.2.0"))
+def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, release, starts):
+    released = unpack_release(release, tmp_path / release)
+    first, second = (released, PROJECT) if starts == "the release" else (PROJECT, released)
     assert play(first, tmp_path, "start") == [["child compensated", "first", "nag"], []]
     assert play(second, tmp_path, "signal") == [[], ["refused", "done", "done"]]
     assert play(first, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]

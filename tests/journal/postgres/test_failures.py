@@ -32,6 +32,7 @@ from tests.replication.kit import USER, cli
 from tests.replication.pair import running_pair, sql
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import PostgresServer, running_server
+from tests.support.programs import required
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -206,6 +207,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.old_release
 async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, tmp_path):
     released = unpack_release("0.1.1", tmp_path / "0.1.1")
     schema, (role, url) = postgres.new_schema(), await new_role(postgres)
@@ -389,6 +391,7 @@ async def test_sixteen_workers_with_tables_fit_into_the_default_connections(post
 @pytest.mark.dependency("scramp")
 @pytest.mark.even_if_slow
 async def test_channel_binding_is_honoured_or_refused_with_the_reason(monkeypatch):
+    required("openssl")
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     monkeypatch.setenv("PGPORT", str(port))

@@ -14,6 +14,7 @@ from tests.transactions.purses import Purse, opened, transfer
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.old_release
 @pytest.mark.parametrize("upgrader", ["superuser", "member", "member who alone may create"])
 async def test_the_owner_can_use_what_another_role_has_added(postgres, tmp_path, upgrader):
     owner = postgres.new_schema()

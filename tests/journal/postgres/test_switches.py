@@ -18,7 +18,7 @@ from actorkit.testing.contract.shared import SharedSpec
 from tests.journal.postgres import failures
 from tests.support.postgres import PostgresServer
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.mutation]
 
 SPEC = SharedSpec()
 FENCE = SPEC.test_an_epoch_that_another_process_was_given_fences

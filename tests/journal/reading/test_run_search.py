@@ -198,6 +198,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 async def test_attributes_leave_when_the_previous_release_removes_the_run(make, tmp_path):
     store = await opened(make())
     await store.append([attributed(ACME)])

@@ -25,6 +25,7 @@ async def test_a_slot_process_reads_the_delay_and_its_forced_timeout_is_final(tm
     assert failed.value.error_type == "TimeoutError"
 
 
+@pytest.mark.old_release
 @pytest.mark.parametrize("old_starts", [True, False])
 def test_0_2_0_and_the_working_tree_read_the_failures_and_delays_of_each_other(tmp_path, old_starts):
     def play(release, part):

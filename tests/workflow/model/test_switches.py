@@ -7,7 +7,7 @@ import pytest
 from tests.workflow.model.comparison import differences, model_of, race_differences
 from tests.workflow.model.switches import RACE_SWITCHES, SWITCHES
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.mutation]
 
 
 @pytest.mark.verifies("P15")
