@@ -19,7 +19,7 @@ from tests.support.cpu_time import CpuTime
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.leases import long_lease
-from tests.support.postgres import PostgresServer, running_server
+from tests.support.postgres import PostgresServer, running_server, template_server
 from tests.support.selection import FastTier, Selection
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
@@ -90,14 +90,20 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.fixture(scope="session")
+def postgres_template() -> Iterator[PostgresServer]:
+    with template_server() as template:
+        yield template
+
+
 @pytest.fixture(scope="module")
-def postgres() -> Iterator[PostgresServer]:
+def postgres(postgres_template: PostgresServer) -> Iterator[PostgresServer]:
     """A PostgreSQL server for the tests of one file.
 
     Each journal adds about 100 files, which every checkpoint and every start after a crash must sync. A server for the
     whole session would make those waits depend on the tests that happened to run before.
     """
-    with running_server() as server:
+    with running_server(template=postgres_template) as server:
         yield server
 
 

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
 def by_name(*, in_ci: int) -> pytest.MarkDecorator:
-    """The switches test the simulator more than the library, so CI runs only the first of them."""
+    """The switches test the simulator more than the library, so the release check runs only the first of them."""
     switches = slow_after(0, SWITCHES, long_after=in_ci)
     return pytest.mark.parametrize("switch", switches, ids=lambda switch: switch.name.replace(" ", "-"))
 

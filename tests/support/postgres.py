@@ -23,7 +23,7 @@ import psutil
 from tests.support.programs import directory_of, required
 from tests.support.waiting import block_until
 
-__all__ = ["PostgresServer", "programs_for", "running_server"]
+__all__ = ["PostgresServer", "programs_for", "running_server", "template_server"]
 
 _START_S = 60.0
 _WATCH = """
@@ -66,7 +66,7 @@ class PostgresServer:
         if is_empty:
             return
         if copy_of is not None:
-            subprocess.run(["cp", "-R", copy_of.data, self.data], check=True, user=self._user, cwd=directory)
+            self.copy_files(copy_of)
             subprocess.run(["touch", self.data / "standby.signal"], check=True, user=self._user, cwd=directory)
             return
         initdb = [self.programs / "initdb", "-D", self.data, "-U", "postgres", "-A", "trust", "-E", "UTF8"]
@@ -86,6 +86,9 @@ class PostgresServer:
     def url(self) -> str:
         """The database, without a schema."""
         return f"postgresql:///postgres?host={self.directory}&user=postgres"
+
+    def copy_files(self, stopped: PostgresServer) -> None:
+        subprocess.run(["cp", "-R", stopped.data, self.data], check=True, user=self._user, cwd=self.directory)
 
     def new_schema(self) -> str:
         """A name that no other test has."""
@@ -209,12 +212,28 @@ def _installed_in(directory: Path, version: int = 0) -> Path:
     return installed / "bin"
 
 
-@contextmanager
-def running_server(version: int = 0) -> Iterator[PostgresServer]:
-    """Start a new server, and remove it and its files afterwards."""
+def _new_directory() -> tempfile.TemporaryDirectory[str]:
     # Not where pytest keeps its files: as root, nobody else may look there.
-    with tempfile.TemporaryDirectory(prefix="actorkit-postgres-", ignore_cleanup_errors=True) as directory:
-        server = PostgresServer(Path(directory), version=version)
+    return tempfile.TemporaryDirectory(prefix="actorkit-postgres-", ignore_cleanup_errors=True)
+
+
+@contextmanager
+def template_server() -> Iterator[PostgresServer]:
+    """Create a server that is never started. A copy of its files takes a tenth of the time of ``initdb``."""
+    with _new_directory() as directory:
+        yield PostgresServer(Path(directory))
+
+
+@contextmanager
+def running_server(version: int = 0, *, template: PostgresServer | None = None) -> Iterator[PostgresServer]:
+    """Start a new server, and remove it and its files afterwards.
+
+    The copies of a ``template`` have one system identifier, so a test must not use two of them together.
+    """
+    with _new_directory() as directory:
+        server = PostgresServer(Path(directory), version=version, is_empty=template is not None)
+        if template is not None:
+            server.copy_files(template)
         try:
             server.start()
             yield server
