@@ -24,6 +24,8 @@ _DOTTED_NAME = re.compile(r"\btests(?:\.\w+)+")
 
 _known: dict[int, str] = {}
 """The module of each entity class that was alive when the previous test began, by the class's ``id``."""
+_frozen_for: set[Path] = set()
+"""The test files for which the objects of earlier tests have been taken out of garbage collections."""
 
 
 @contextmanager
@@ -33,8 +35,11 @@ def classes_of(test_file: Path) -> Iterator[None]:
     Classes that earlier tests defined are collected first. A leftover class could share the name of a test's own class,
     and one that was collected between two starts would turn a rollback into a new release.
     """
-    if not _is_steady():
-        _collect_leftovers()
+    # Hundreds of tests leave so many objects that each collection takes a second, so each file freezes them once.
+    if not _is_steady() or test_file not in _frozen_for:
+        has_frozen = _collect_leftovers()
+        if has_frozen:
+            _frozen_for.add(test_file)
     kept, unused = _living(), _unused_modules(test_file)
     hidden = {number for number, module in _known.items() if module in unused}
     hidden |= {id(cls) for cls in kept if _is_unused_example(cls, test_file)}
@@ -69,19 +74,22 @@ def _is_steady() -> bool:
     return set(map(id, _living())) == _known.keys()
 
 
-def _collect_leftovers() -> None:
+def _collect_leftovers() -> bool:
+    """Collect garbage, and return whether the remaining objects could be frozen."""
     gc.collect()
     # Some tests define a second class with the name of the shared ``Account``, which one collection may not free.
     # No collection frees a module's own class, so those do not count.
     local = (getattr(cls, "entity_type", None) for cls in _living() if "<locals>" in cls.__qualname__)
     has_twin = any(declared is not None and declared.name == "account" for declared in local)
-    if not has_twin and _known.keys() >= set(map(id, _living())):
+    may_freeze = not has_twin and _known.keys() >= set(map(id, _living()))
+    if may_freeze:
         # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
         gc.freeze()
     _known.clear()
     _known.update((id(cls), module_of(cls)) for cls in _living())
     if has_twin:
         _known[0] = ""  # matches no class, so that the next test collects again
+    return may_freeze
 
 
 def module_of(cls: type[Any]) -> str:
