@@ -16,7 +16,7 @@ import msgspec
 from actorkit._util.clock import SystemClock, SystemRandomness
 from actorkit._util.strain import Strain
 from actorkit.ids import shard_of
-from actorkit.journal.protocols import ShardStatus, Store
+from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
@@ -107,6 +107,10 @@ class _Records:
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         chosen = range(self.shards) if shards is None else shards
         return [ShardStatus(shard, self._owners[shard], 1, HEAD) for shard in chosen]
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        """The audit asks for events. There are none, so it compares nothing."""
+        return [StreamStart(events=None, keyed=False) for _ in streams]
 
 
 class Node:
