@@ -119,7 +119,8 @@ async def test_a_process_that_was_paused_for_longer_than_its_lease_is_fenced(clu
     assert await second.call("note", "2") == ["1", "2"]
     notes, note, again = first.send("notes"), first.send("note", "3", key="k"), first.send("note", "3", key="k")
     first.resume()
-    assert (await notes)["reply"] == ["1", "2"]
+    # Only commands keep their order (P4). A query that is sent again can run after the command that followed it.
+    assert (await notes)["reply"] in (["1", "2"], ["1", "2", "3"])
     assert (await note)["reply"] == ["1", "2", "3"]
     assert (await again)["reply"] == ["1", "2", "3"]
     assert await second.call("note", "4") == ["1", "2", "3", "4"]
