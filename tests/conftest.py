@@ -68,14 +68,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("pure")])
         items[:] = [item for item in items if not item.get_closest_marker("pure")]
     for item in items:
-        for tier in ("heavy", "long"):
-            patterns = [pattern for mark in item.iter_markers(f"{tier}_cases") for pattern in mark.args]
-            if any(fnmatchcase(item.callspec.id, pattern) for pattern in patterns):
-                item.add_marker(tier)
+        if _is_named_by(item, "long_cases"):
+            item.add_marker("long")
+        if _is_named_by(item, "heavy_cases"):
+            item.add_marker("heavy")
+        if item.get_closest_marker("heavy_except") and not _is_named_by(item, "heavy_except"):
+            item.add_marker("heavy")
         if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
             item.add_marker("randomized")
             if is_hypothesis_test(item.obj):
                 item.add_marker("generated")
+
+
+def _is_named_by(item: pytest.Item, marker: str) -> bool:
+    """Return whether the id of a test's case matches one of the marker's patterns."""
+    patterns = [pattern for mark in item.iter_markers(marker) for pattern in mark.args]
+    return any(fnmatchcase(item.callspec.id, pattern) for pattern in patterns)
 
 
 def pytest_collection() -> None:

@@ -77,6 +77,7 @@ def ask_for_refund(client, tenant):
     return offset, f"{tenant}{TURN}/approvals/{request['approval']}"
 
 
+@pytest.mark.heavy
 def test_a_turn_survives_two_kills_with_no_finished_request_repeated_and_an_exact_budget(tmp_path):
     with service(tmp_path, word_delay_s=0) as client:
         offset, approval = ask_for_refund(client, "acme")

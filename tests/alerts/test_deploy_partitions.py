@@ -115,6 +115,7 @@ def compose(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_node_names_the_partition_that_lacks_its_standby(compose):
     journal = compose.services["n1"]["environment"]["ACTORKIT_JOURNAL"]
     async with ActorSystem(journal, operations="127.0.0.1:0") as system:

@@ -266,6 +266,7 @@ async def test_a_view_lacks_an_entity_whose_events_cannot_be_applied(prometheus,
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @scenario("StandbyMissing")
 async def test_a_missing_standby_is_told_from_a_missing_primary(prometheus):
     with running_pair() as pair:

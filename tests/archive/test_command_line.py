@@ -104,6 +104,7 @@ asyncio.run(archive(sys.argv[1], sys.argv[2]))
 @pytest.mark.long_cases("sqlite")
 @pytest.mark.verifies("P22")
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_an_archiver_that_is_killed_beside_a_node_is_run_again(url, cold):
     await fill_last_year(url, times=20)
     async with opened(url) as store:

@@ -16,6 +16,7 @@ from tests.support.tiers import slow_after
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.heavy_cases("postgres*")
 @pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(0, range(4), long_after=1))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):

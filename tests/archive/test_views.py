@@ -144,6 +144,7 @@ async def test_views_follow_a_journal_that_goes_back_under_a_running_node():
 
 @pytest.mark.verifies("P6")
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.short_lease
 async def test_the_views_of_two_nodes_follow_a_standby_that_lagged():
     with tempfile.TemporaryDirectory(prefix="ak-") as one, tempfile.TemporaryDirectory(prefix="ak-") as other:

@@ -67,6 +67,7 @@ async def last_states(projections: Projections) -> dict[str, tuple[int, int]]:
         return {row.pool: (row.capacity, row.reserved) for row in await db.execute(rows)}
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("sqlite")
 @pytest.mark.verifies("P18")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])

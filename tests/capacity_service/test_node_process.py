@@ -147,6 +147,7 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------------- failing to start
 
 
+@pytest.mark.heavy_except("*-192.0.2.1:8080", "*-journal URL", "*-missing.txt", "*-broken.toml", "*-colour", "*-many")
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
@@ -261,6 +262,7 @@ async def test_help(tmp_path: Path) -> None:
 # ----------------------------------------------------------------------------------------------- stopping and dying
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("2")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_stops_it_gracefully_under_load(tmp_path: Path, number: signal.Signals) -> None:
@@ -381,6 +383,7 @@ async def test_it_serves_on_when_whoever_reads_what_it_writes_has_gone(tmp_path:
         assert (await running.stop()).status == 0
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("a crash at any moment", "repeated `kill -9` under load")
 async def test_kill_9_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
     common = ["--http", "127.0.0.1:0", "--name", "n1"]
@@ -448,6 +451,7 @@ async def test_a_cluster_ends_with_the_status_of_a_node_that_was_killed(tmp_path
     assert process.returncode == 128 + signal.SIGKILL
 
 
+@pytest.mark.heavy
 async def test_a_cluster_of_three_forms_on_one_machine_and_stops_on_ctrl_c(tmp_path: Path) -> None:
     first = three_free_ports()
     process = await spawn("cluster", "--base-http", str(first), "--journal", "sqlite:///c.db", cwd=tmp_path)

@@ -172,6 +172,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         assert faults == []
 
 
+@pytest.mark.heavy
 async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_the_service(tmp_path):
     node = settings(tmp_path, http=Address("127.0.0.1", three_free_ports()))
     async with chromium() as browser:
@@ -209,6 +210,7 @@ async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_th
         assert faults == []
 
 
+@pytest.mark.heavy
 async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_out(tmp_path):
     async with chromium() as browser, serving(settings(tmp_path)) as service:
         await service.pool("gpu", 12)
@@ -291,6 +293,7 @@ async def test_blocked_storage_a_password_in_the_address_a_held_key_and_a_hidden
         await expect(page.locator("#connection")).to_have_text("Live from n1")
 
 
+@pytest.mark.heavy
 async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_path):
     port = three_free_ports()
     environment = {"ACTORKIT_OPERATIONS": "127.0.0.1:0"}

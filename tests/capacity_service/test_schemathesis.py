@@ -44,6 +44,7 @@ async def run(service: Client, directory: Path, *arguments: str) -> None:
     assert " passed" in output.decode()
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P13")
 async def test_schemathesis_finds_nothing(service: Client, tmp_path: Path) -> None:
     await service.pool("p", 100)

@@ -70,6 +70,7 @@ async def bad_requests_are_refused(origin):
                 assert socket.close_code == 1008
 
 
+@pytest.mark.heavy
 async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(tmp_path):
     from playwright.async_api import expect
 

@@ -84,6 +84,7 @@ def test_a_node_whose_tables_cannot_be_opened_says_so_and_leaves(project):
     assert "n1" not in finished([*ACTORKIT, "members", "--config", "actorkit.toml"], project).stdout
 
 
+@pytest.mark.heavy
 def test_nodes_and_commands_follow_a_rotating_password(project, monkeypatch):
     with running_server() as server:
 
@@ -161,6 +162,7 @@ serve = ["cpu=1"]
 """
 
 
+@pytest.mark.heavy
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not on the PATH")
 def test_a_worker_and_an_operators_command_reach_a_node_with_the_tls_of_the_file(project):
     certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout node.key -out node.pem"

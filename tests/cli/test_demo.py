@@ -80,6 +80,7 @@ def install_wheel(directory: Path) -> Path:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.timeout(300)
 def test_the_wheel_runs_the_demo_and_a_node_outside_the_checkout(tmp_path: Path) -> None:
     actorkit, home = str(install_wheel(tmp_path)), tmp_path / "home"

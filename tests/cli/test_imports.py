@@ -108,6 +108,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_commands_show_raw_data_until_the_operator_names_the_module(tmp_path):
     project, shop, ran = tmp_path / "project", tmp_path / "installed" / "shop", tmp_path / "ran"
     project.mkdir()

@@ -93,6 +93,7 @@ def test_a_mistake_ends_the_command_before_the_journal_is_opened(tmp_path, monke
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.skipif(
     not (directory_of("typescript") / "node_modules" / ".bin" / "tsc").exists(),
     reason="the npm packages are missing; run `python -m tests.support.programs`",

@@ -83,6 +83,7 @@ def site(request, tmp_path):
         yield site
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("sqlite")
 def test_django_under_gunicorn_with_preload_counts_exactly(site):
     (site.directory / "web.py").write_text(DJANGO)
@@ -107,6 +108,7 @@ def redis_url(tmp_path):
         yield url
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)
 def test_celery_prefork_counts_exactly_although_tasks_arrive_twice(site, redis_url):
     (site.directory / "worker.py").write_text(CELERY)
@@ -127,6 +129,7 @@ for _ in range(2):
     assert site.left() == 992
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("sqlite")
 def test_a_fork_while_another_thread_waits_does_not_disturb_the_parent(site):
     printed = site.output(f"""{WARM_UP}
@@ -181,6 +184,7 @@ take()
     assert printed == ["interrupted", "999", "998"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)
 def test_an_idle_client_holds_one_connection(site, postgres):
     async def connections():

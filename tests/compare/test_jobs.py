@@ -40,6 +40,7 @@ serve(start, front_end=None, control=JobControl)
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_real_worker_runs_jobs_while_the_backlog_is_kept(postgres, tmp_path):
     def new_database():
         name = postgres.new_schema()

@@ -24,6 +24,7 @@ def light(p50_ms, p99_ms, slowest_ms=20):
 
 
 @pytest.mark.slow
+@pytest.mark.cpu_max_s(15)
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     write_page(json.loads(RESULTS.read_text()), tmp_path)
     for page in (PAGE, METHOD_PAGE, README, REPORT_PAGE):

@@ -85,6 +85,7 @@ def test_the_peer_answers_availability_as_the_service_does(peer):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_killed_node_has_stored_what_it_acknowledged_and_an_unknown_reservation_fails_the_check(database, tmp_path):
     postgres = SimpleNamespace(new_database=lambda: database, run=lambda *query: ["one owner|256|256"])
     nodes = Nodes(1, POOLS_PER_REGION, Path(sys.executable), postgres, tmp_path)

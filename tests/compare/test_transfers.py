@@ -15,6 +15,7 @@ pytestmark = pytest.mark.thorough
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("module", [way.module for way in WAYS])
 def test_each_program_moves_exactly_the_acknowledged_money(module, postgres, tmp_path):
     postgres.make_database(name := postgres.new_schema())

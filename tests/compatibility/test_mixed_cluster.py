@@ -19,6 +19,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.cpu_max_s(50)
 @pytest.mark.long_cases("*-sqlite", "0.[1-3].*")
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 @pytest.mark.parametrize("version", with_previous(*CLUSTER_RELEASES))

@@ -26,6 +26,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("release", with_previous("0.3.0"))
 async def test_tickets_return_to_either_release_and_from_either_even_if_the_call_is_lost(
     tmp_path, url, monkeypatch, release

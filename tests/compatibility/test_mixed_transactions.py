@@ -21,6 +21,7 @@ COINS = 1_500
 """Enough for a snapshot, and for a state so large that a transaction of 0.3.0 does not copy it."""
 
 
+@pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("release", with_previous("0.3.0"))
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)

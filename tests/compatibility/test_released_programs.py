@@ -56,6 +56,7 @@ def test_the_tutorial_program_runs(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.cpu_max_s(12)
 def test_the_testing_guide_passes_with_its_golden_file(tmp_path):
     shutil.copy(PROGRAMS / "testing.txt", tmp_path / "test_guide.py")
     (tmp_path / "golden").mkdir()
@@ -96,6 +97,7 @@ def code_of(page):
 
 
 @pytest.mark.slow
+@pytest.mark.cpu_max_s(60)
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", with_previous(*MANUALS))
 def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):

@@ -100,6 +100,7 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
     assert await keys(released, url, "keep finish reused new") == begun
 
 
+@pytest.mark.cpu_max_s(12)
 @pytest.mark.long_cases("0.3.0")
 @pytest.mark.parametrize("version", with_previous("0.3.0", "0.4.0"))
 async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_path, version):

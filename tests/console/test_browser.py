@@ -358,6 +358,7 @@ async def a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster(bank
         assert [fault for fault in faults if fault != f"{console.origin}/"] == []
 
 
+@pytest.mark.heavy
 async def test_every_page_and_action_on_three_nodes(bank):
     for step in (
         every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone,

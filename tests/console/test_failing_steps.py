@@ -73,6 +73,7 @@ async def test_a_step_that_runs_on_a_node_has_a_bar(system):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_laptop_shows_runs_without_scrolling(system, tmp_path):
     pages = {
         "failing-overview": url(),

@@ -134,6 +134,7 @@ async def test_the_command_line_shows_pools_progress_and_why_a_run_waits(journal
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_the_pages_are_readable_on_a_laptop_and_a_phone(journal, tmp_path):
     pages = {
         "pools": url("/workers"),

@@ -186,6 +186,7 @@ async def test_the_pages_link_the_entities_and_keep_hostile_text_as_text(bank):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.timeout(300)
 async def test_a_browser_goes_from_a_run_to_its_transaction_and_through_its_entities(bank, tmp_path):
     origin = bank.system.console_url.removesuffix("/console")

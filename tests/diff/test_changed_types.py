@@ -40,6 +40,7 @@ class Basket(State):
 )
 
 
+@pytest.mark.heavy
 def test_a_renamed_field_is_a_finding_in_calls_and_views_but_not_in_a_state(tmp_path):
     repository = Repository(tmp_path, f"sqlite:///{tmp_path}/shop.db")
     repository.reset(TYPED)
@@ -77,6 +78,7 @@ class Device(ShardedActor):
 """
 
 
+@pytest.mark.heavy
 def test_a_renamed_field_in_the_reply_of_a_sharded_actor_is_a_finding(tmp_path):
     repository = Repository(tmp_path, f"sqlite:///{tmp_path}/shop.db")
     repository.reset(SHOP + SHARDED)

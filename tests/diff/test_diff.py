@@ -44,6 +44,7 @@ def test_it_names_the_first_event_and_field_and_the_held_run_and_changes_nothing
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_the_same_on_postgres(postgres, tmp_path):
     finds_both_kinds(Repository(tmp_path, f"{postgres.url}&schema={postgres.new_schema()}"))
 
@@ -79,6 +80,7 @@ def test_an_incompatible_event_is_reported_as_a_refusal_to_start(repository):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_an_ignored_field_passes_and_a_nested_one_is_named(repository):
     domain = SHOP.replace("[event.item] = event.count", "[event.item] = event.count + (event.item == 'jam')")
     _, report = repository.diff("--ignore=Cart.cents", "--type=Cart", domain=domain, rules=DEARER_GIN)

@@ -87,6 +87,7 @@ def test_a_workflow_may_be_dropped_once_retention_has_removed_its_runs(diff):
     assert report["notes"] == ["Not compared, since deletion or retention has left none: campaign."]
 
 
+@pytest.mark.heavy
 def test_an_entity_that_neither_revision_can_replay_does_not_count_as_equal(diff):
     broken = ALL.replace("+= event.cents", "+= 100 // event.cents")
     status, report = diff(broken, broken)

@@ -9,6 +9,7 @@ from tests.docs.pages import blocks, save_files, shell
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.cpu_max_s(12)
 def test_a_restore_goes_back_to_the_backup(tmp_path):
     save_files("quickstart.md", tmp_path)
     lines = "".join(blocks("how-to/back-up.md", "sh")).replace("shop.db", "pools.db").splitlines()

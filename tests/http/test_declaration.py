@@ -203,6 +203,7 @@ async def unmounted(api):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("server", [with_aiohttp, pytest.param(unmounted, marks=pytest.mark.long)])
 async def test_schemathesis_finds_no_server_error_and_no_answer_outside_the_schema(serve, tmp_path):
     cart = [Cart.put, Cart.put_one, Cart.read, Cart.quote, Cart.echo, Cart.rows]

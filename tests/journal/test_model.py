@@ -426,6 +426,7 @@ EXAMPLES_ON_POSTGRES = slow_after(0, [15, 40], long_after=1)
 """Each example creates at least one schema, so CI runs fewer of them."""
 
 
+@pytest.mark.heavy_cases("100-15")
 @pytest.mark.parametrize("examples", EXAMPLES_ON_POSTGRES)
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
 @pytest.mark.randomized
@@ -441,6 +442,7 @@ def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: 
     check()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("examples", EXAMPLES_ON_POSTGRES)
 @pytest.mark.randomized
 def test_a_journal_that_is_copied_from_engine_to_engine_goes_on_as_the_model(

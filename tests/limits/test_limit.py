@@ -112,6 +112,7 @@ async def test_nested_and_repeated_limits_add_no_delay(actor_system):
 
 @pytest.mark.verifies("P20")
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_run_under_limits_replays_alike_and_survives_a_crash_at_every_point():
     async def all_permits_are_back(system):
         await asyncio.sleep(2)

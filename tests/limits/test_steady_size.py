@@ -46,6 +46,7 @@ async def records(store):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_steady_work_reaches_a_steady_size(actor_system, monkeypatch):
     monkeypatch.setattr(limit_entity, "_CHECKPOINT_EVENTS", 100)
     monkeypatch.setattr("actorkit.persistence.housekeeping._CHECKPOINT_EVENTS", 24)

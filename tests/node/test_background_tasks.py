@@ -302,6 +302,7 @@ async def test_each_long_lived_task_restarts_or_stops_its_node(new_nodes, sabote
     await check_all_are_noticed(new_nodes, database, saboteur, functions, fault)
 
 
+@pytest.mark.heavy
 async def test_each_task_that_sqlite_lacks_restarts_or_stops_its_node(new_nodes, saboteur):
     """A partitioned journal also has the tasks of a single PostgreSQL database."""
     on_sqlite = await long_lived_on(new_nodes, "sqlite")

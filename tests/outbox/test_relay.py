@@ -162,6 +162,7 @@ async def test_pauses_between_tries_have_an_end(nodes: Nodes, journal: ScriptedJ
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_receiver_that_was_away_for_long_hears_soon_after(nodes: Nodes, journal: ScriptedJournal) -> None:
     """It has not failed, so it is not tried for longer and longer each time."""
     system = await nodes.start(journal, shards=FEW_SHARDS, lease_s=3600.0)

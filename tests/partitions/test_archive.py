@@ -49,6 +49,7 @@ async def unavailable(*_, **__):
     raise JournalUnavailable("down")
 
 
+@pytest.mark.heavy
 async def test_all_partitions_are_archived_cleaned_packed_measured_and_copied(url, postgres, tmp_path, monkeypatch):
     async def copy(store, *, in_use):
         monkeypatch.setattr(
@@ -101,6 +102,7 @@ async def test_compact_shrinks_the_notes_of_each_partition_but_no_table_of_the_a
     assert [await sql(postgres, f"SELECT pg_relation_size('{table}')") for table in tables] == [0, 0, 8192]
 
 
+@pytest.mark.heavy
 async def test_a_silent_partition_loses_no_segment_to_a_cleanup_or_an_interrupted_move(url, tmp_path, monkeypatch):
     old, new = tmp_path / "old", tmp_path / "new"
     async with opened(url) as store:

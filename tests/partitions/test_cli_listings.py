@@ -54,6 +54,7 @@ async def run(line, status=0):
     return result
 
 
+@pytest.mark.heavy
 async def test_listings_show_the_rest_and_fail_and_bulk_actions_do_nothing(journal, other):
     """As in vitessio/vitess#7502 and #13801, where one cell that was down left a listing without any rows."""
     for line in LISTINGS:

@@ -76,6 +76,7 @@ async def retry_all(store):
         assert await store.retry_refused(each.id)
 
 
+@pytest.mark.heavy_cases("route0", "route3")
 @pytest.mark.long_cases("route1", "route2")
 @pytest.mark.parametrize(
     "route", [(2, 3), *(pytest.param(each, marks=pytest.mark.slow) for each in [(1, 4), (3, 3, 1), (4, 0, 2), (1, 0)])]
@@ -137,6 +138,7 @@ async def test_an_empty_table_of_dead_letters_does_not_reuse_the_id_of_a_retried
 
 @pytest.mark.long_cases("route0-*", "route2-*")
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize(("route", "is_decided"), [((4, 0), True), ((4, 3), True), ((0, 4), True), ((4, 2), False)])
 async def test_an_interrupted_transaction_is_whole_or_absent_in_the_copy(new, route, is_decided):
@@ -170,6 +172,7 @@ async def test_an_interrupted_transaction_is_whole_or_absent_in_the_copy(new, ro
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_journal_grows_and_shrinks_in_use_and_its_projection_goes_on(new, tmp_path):
     shop, hook, url, notes = Shop(tmp_path), Hook(), new(0), []
     for partitions in (2, 3, 1):
@@ -204,6 +207,7 @@ async def test_a_target_with_other_shards_is_rejected_with_the_remedy(new):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("side", ["source", "target"])
 async def test_a_copy_fails_by_name_while_a_partition_is_down_and_finishes_later(new, side):
     with running_server() as server:

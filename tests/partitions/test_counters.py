@@ -9,7 +9,7 @@ from tests.replication.pair import sql
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.heavy]
 
 
 async def test_unused_partitions_record_home_only_when_the_process_closes(postgres):

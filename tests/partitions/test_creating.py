@@ -75,6 +75,7 @@ async def test_a_mistake_creates_nothing(postgres, tmp_path):
     assert not await exists(postgres, other)
 
 
+@pytest.mark.heavy
 async def test_only_the_right_partition_is_used(postgres):
     urls, foreign = created(postgres, postgres, postgres), created(postgres, postgres)
     (plain,) = schema_urls(postgres, 1)

@@ -38,6 +38,7 @@ async def pay_across(journal):
         await until(system.get(Purse, id_in(1)).balance)
 
 
+@pytest.mark.heavy
 async def test_nodes_use_their_own_role_and_password_everywhere(monkeypatch, tmp_path):
     with running_server() as server:
         await sql(server, "CREATE ROLE owner LOGIN PASSWORD 'one'", "CREATE ROLE nodes LOGIN PASSWORD 'two'")
@@ -85,6 +86,7 @@ async def test_an_upgrade_migrates_every_partition(postgres, monkeypatch):
     await pay_across(urls[0])
 
 
+@pytest.mark.heavy
 async def test_each_partition_requires_its_standby_and_accepts_its_promotion():
     with running_pair() as pair:
         await pair.synchronous()

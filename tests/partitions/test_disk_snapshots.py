@@ -25,6 +25,7 @@ from tests.wallet.nodes import node
 pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])
 async def test_a_loss_that_no_counter_shows_is_refused_by_all_once_its_writer_returns(postgres, monkeypatch, number):
     # The server fails before the counter is raised.
@@ -137,6 +138,7 @@ async def test_the_wallet_is_exact_while_one_partition_runs_from_a_disk_snapshot
         await succeeds("verify", url)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])
 async def test_verify_names_the_transactions_that_an_accepted_loss_has_split(postgres, number):
     """One case loses the deciding record, and the other loses the part."""

@@ -19,6 +19,7 @@ async def confirm_nothing(self, *, current=False):
     pass
 
 
+@pytest.mark.heavy
 @pytest.mark.timeout(300)
 @pytest.mark.verifies("P24", "a former primary")
 async def test_a_former_primary_confirms_no_answer(monkeypatch):

@@ -22,6 +22,7 @@ from tests.support.partitions import create_journal, schema_urls
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("written", "restored", "named"), [(1, [1], 1), (0, [0], 0), (1, [0, 1], 0)])
 async def test_a_restored_dump_is_refused_at_the_start(postgres, written, restored, named):
     urls = created(postgres, postgres, postgres)
@@ -55,6 +56,7 @@ async def test_a_running_process_refuses_a_restored_dump(postgres, number):
         assert running.generation > 1
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), 1])
 async def test_a_server_that_was_promoted_at_an_earlier_point_is_refused(postgres, number):
     with running_pair() as pair:

@@ -29,6 +29,7 @@ def draft_of(stream):
     return Append(shard_of(stream, SHARDS), 1, stream, 0, events, 5, metadata, "tx:1", encode_outcome(b"", b"\xc0"))
 
 
+@pytest.mark.heavy
 async def test_each_stage_of_a_transaction_that_the_new_servers_may_have(postgres):
     old, new = (schema_urls(postgres, 2) for _ in range(2))
     create_journal(old, shards=SHARDS)

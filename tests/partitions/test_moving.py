@@ -29,6 +29,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
+@pytest.mark.heavy
 async def test_a_partition_leaves_a_shared_server_while_a_node_works():
     with running_pair() as pair:
         urls = created(pair.primary, pair.primary)
@@ -73,6 +74,7 @@ async def test_a_partition_leaves_a_shared_server_while_a_node_works():
         assert "copy of partition 0" in await fails("check", on(pair.standby, urls[0]))
 
 
+@pytest.mark.heavy
 async def test_a_move_can_be_cancelled_or_resumed_and_needs_a_complete_replica():
     with running_pair() as pair:
         urls = created(pair.primary, pair.primary)

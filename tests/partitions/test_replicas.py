@@ -16,6 +16,7 @@ from tests.support.postgres import PostgresServer, running_server
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.heavy
 async def test_a_standby_that_is_cut_off_lacks_the_records_of_its_own_partition():
     with running_server() as primary, tempfile.TemporaryDirectory(prefix="actorkit-postgres-") as directory:
         create_journal(urls := schema_urls(primary, 2), shards=2)

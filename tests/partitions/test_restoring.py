@@ -101,6 +101,7 @@ async def check_restores(source, directory, server):
         assert await write(store, len(staging.urls) - 1, key="new", outcome=b"o") == 2
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("schemas", [("a",), ("a", "b")], ids=["single", "partitioned"])
 async def test_an_old_server_restores_what_a_new_pg_dump_wrote(server_of, tmp_path, schemas):
     source = await site_with_backup(server_of(14), tmp_path, schemas)
@@ -211,6 +212,7 @@ async def test_owners_and_privileges_are_kept_where_their_roles_exist(postgres, 
     await succeeds("check", staging.url(nodes))
 
 
+@pytest.mark.heavy
 async def test_an_interrupted_restore_is_finished_by_a_second_one(postgres, tmp_path, monkeypatch):
     source, staging = await site_with_backup(postgres, tmp_path), await Site.create(postgres)
     copy = restoring._Load._copy

@@ -124,6 +124,7 @@ async def wallet_service(*, nodes: int) -> AsyncIterator[Service]:
         print(f"\nfinished: {dict(service.customers.done)}")
 
 
+@pytest.mark.heavy
 @pytest.mark.timeout(600)
 async def test_the_money_is_exact_while_nodes_and_servers_fail() -> None:
     async with wallet_service(nodes=2) as service:

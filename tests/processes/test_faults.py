@@ -70,6 +70,7 @@ async def test_every_node_answers_for_every_pool_and_shows_what_others_have_writ
 
 @pytest.mark.verifies("SIGSTOP for three lease times, then SIGCONT")
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_node_that_is_paused_for_three_leases_does_no_harm_when_it_goes_on(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:
         nodes, paused = story.nodes, story.nodes[1]
@@ -127,6 +128,7 @@ def taken(lock: int) -> bool:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_foreign_process_that_holds_the_write_lock_delays_and_destroys_nothing(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:
         async with story.load():
@@ -157,6 +159,7 @@ def postgres():
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("end", ["shutdown", "crash"])
 async def test_nobody_is_excluded_while_postgresql_is_away_for_longer_than_a_lease(
     tmp_path: Path, postgres: PostgresServer, end: str

@@ -20,6 +20,7 @@ pytestmark = [
 NAMES = ["n1", "n2", "n3"]
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P14", "P24")
 async def test_holds_and_moves_stay_right_through_a_deploy_and_a_kill(tmp_path, postgres, sim_seed):
     async with processes(tmp_path, NAMES, journal=f"{postgres.url}&schema={postgres.new_schema()}") as nodes:

@@ -19,12 +19,14 @@ def faults(links: str, *names: str) -> list[str]:
     return [sys.executable, "-m", "tests.processes.link_faults", "--links", links, "--faults", ",".join(names)]
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P11", "partitions and one-way loss between network namespaces")
 def test_a_cluster_survives_partitions_between_network_namespaces() -> None:
     skip_without_namespaces()
     run(inside(faults("namespaces", "partition", "deaf", "mute", "non-transitive", "flapping")))
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("slow, cut and half-open TCP connections")
 def test_a_cluster_survives_links_that_are_slow_cut_or_half_open() -> None:
     run(faults("proxies", "slow", "breaking", "half-open"))

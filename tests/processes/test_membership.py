@@ -12,7 +12,7 @@ from tests.processes.callers import percentile
 from tests.processes.nodes import processes
 from tests.processes.story import Story, cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.heavy, pytest.mark.timeout(300)]
 
 
 def look_at(story: Story, what: str) -> None:

@@ -21,6 +21,7 @@ STARRED = ["s1", "s2", "s3"]
 """These get an event that release 1 does not know."""
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P16")
 async def test_releases_follow_each_other_forward_and_back_and_no_call_fails(tmp_path: Path) -> None:
     async with processes(tmp_path, ["n1", "n2", "n3"], program=["tests.processes.purses"]) as nodes:

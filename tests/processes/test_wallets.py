@@ -135,6 +135,7 @@ class Callers:
         await until(reached, f"{answers} more answers")
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("single")
 @pytest.mark.verifies("P14", "repeated `kill -9` under load")
 @pytest.mark.parametrize("count", [1, 3], ids=["single", "cluster"])

@@ -115,6 +115,7 @@ async def moves(farm, start):
 # Nodes and the database stop
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P25")
 async def test_steps_start_once_while_nodes_restart_and_only_slots_import_their_library(farm):
     async def more_frames():
@@ -152,6 +153,7 @@ async def kill_nodes_until_a_step_has_ended(farm, *, skips_leases):
         await finishes_without_a_restart(farm, start)
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P25")
 async def test_a_worker_keeps_its_steps_and_results_while_all_nodes_are_dead(farm):
     await kill_nodes_until_a_step_has_ended(farm, skips_leases=True)
@@ -226,6 +228,7 @@ async def test_a_step_that_holds_the_gil_stalls_no_node_and_can_be_cancelled(far
     assert farm.starts("hog") == [start]
 
 
+@pytest.mark.heavy
 async def test_a_step_that_always_segfaults_fails_or_holds_its_run_and_says_how(farm):
     start = await rendering(farm, "bystander")
     with pytest.raises(StepFailed, match="SIGSEGV"):
@@ -266,6 +269,7 @@ async def test_a_step_that_outlasts_the_grace_period_resumes_on_the_next_worker(
             assert [each.progress for each in farm.starts("slow")] == [None, "slow is half done"]
 
 
+@pytest.mark.cpu_max_s(15)
 async def test_the_step_of_a_killed_worker_resumes_from_its_progress(tmp_path, server):
     database = Postgres(server)
 

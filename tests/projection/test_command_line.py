@@ -22,6 +22,7 @@ ACTORKIT = (sys.executable, "-c", "from actorkit.cli.main import main; main()", 
 PIPE = asyncio.subprocess.PIPE
 
 
+@pytest.mark.heavy
 async def test_projections_run_and_are_watched_apart(tmp_path: Path) -> None:
     journal, port = f"sqlite:///{tmp_path}/sales.db", free_port()
     environment = {**os.environ, "ACTORKIT_JOURNAL": journal, "ACTORKIT_DATABASE": f"sqlite:///{tmp_path}/reports.db"}

@@ -58,6 +58,7 @@ async def run(system, url, declared, *queries):
         return [sorted(await ask(tables, f"SELECT {each}")) for each in queries]
 
 
+@pytest.mark.heavy_cases("postgresql")
 async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_past_the_deletion(system, url):
     ann, bob, eve, kim = (system.get(Notebook, id) for id in ("ann", "bob", "eve", "kim"))
     await bob.note("first")

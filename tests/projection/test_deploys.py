@@ -61,6 +61,7 @@ on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.long_cases("sqlite")
 async def test_both_versions_are_complete_in_a_rolling_deploy_and_the_view_switches_at_its_end(nodes):
     await nodes.start("old-1", Occupancy)

@@ -147,6 +147,7 @@ async def test_a_cursor_of_release_0_2_passes_retention_and_gains_its_evidence(s
     assert "No record was lost of those that can be compared.\nnot compared" in result.stderr
 
 
+@pytest.mark.heavy_cases("postgresql")
 @pytest.mark.verifies("P23")
 @slow
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])

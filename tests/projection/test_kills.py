@@ -103,6 +103,7 @@ async def _check(journal: str, database: str, told: Path) -> None:
     assert newest == versions
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P18")
 @pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_and_database_are_killed(tmp_path: Path) -> None:

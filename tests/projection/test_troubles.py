@@ -40,6 +40,7 @@ FAST = ProjectionSettings(again_s=0.1)
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("postgresql")
 async def test_what_two_processes_take_up_again_counts_once(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/boxes.db"
     settings = ProjectionSettings(events_max=4, again_s=0.5)
@@ -300,6 +301,7 @@ async def test_a_process_starts_although_another_has_the_write_lock_of_sqlite(tm
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_thousands_may_wait_for_what_they_have_written(tmp_path: Path) -> None:
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system,

@@ -32,6 +32,7 @@ def journal(request, url, tmp_path):
     return f"{server.url}&schema={server.new_schema()}"
 
 
+@pytest.mark.heavy_cases("postgresql")
 async def test_one_token_serves_the_table_and_the_view_on_both_nodes_and_after_a_hand_off(journal, url):
     async def write(system, ids):
         with actorkit.writes() as written:

@@ -241,6 +241,7 @@ def test_large_documents_travel_in_parts() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_more_shards_than_fit_into_a_digest_are_compared_in_parts() -> None:
     village = Village(11, nodes=2, shards=8_200)
     village.adopt_s = (0.0, 0.0)

@@ -180,6 +180,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_the_checkpoints_of_a_process_that_was_killed_under_load_equal_a_replay(file, monkeypatch):
     monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
     url = f"sqlite:///{file}"

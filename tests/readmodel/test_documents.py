@@ -239,6 +239,7 @@ def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: 
 @pytest.mark.long_cases("mirrored-5")
 @pytest.mark.parametrize("keys", [1, 5, 300])
 @pytest.mark.slow
+@pytest.mark.heavy_cases("mirrored-300")
 @only_mirrored
 def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:
     """10^5 updates; bounded at any time, not only in the end."""

@@ -208,6 +208,9 @@ def test_a_release_that_changes_an_event_a_state_and_a_view(tmp_path):
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_except(
+    "an added*", "a view in*", "a corrected*", "a renamed state*", "*Actor's added*", "*Actor's new reply*"
+)
 @pytest.mark.parametrize("name", CHANGES)
 def test_each_change(tmp_path, name):
     Trial(tmp_path, [name], seed=1).run()

@@ -187,6 +187,7 @@ async def test_a_node_that_is_killed_on_the_way_has_every_acknowledged_command_o
     assert_all_as_recomputed(driver, stream, report)
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P3", "repeated `kill -9` under load")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_cluster_whose_nodes_are_killed_on_the_way_has_every_acknowledged_command_once(tmp_path: Path) -> None:

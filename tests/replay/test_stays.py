@@ -77,6 +77,7 @@ def test_atomic_does_not_go_with_pools_by_arrival() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P24")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 @pytest.mark.short_lease

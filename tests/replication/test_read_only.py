@@ -31,6 +31,7 @@ def test_a_read_only_url_names_one_server():
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_history_state_verify_and_projections_work_on_a_standby(pair, tmp_path):
     name = pair.primary.new_schema()
     standby = f"{pair.standby.url.replace('user=postgres', f'user={name}')}&schema={name}"

@@ -15,6 +15,7 @@ from tests.transactions.purses import Purse, balances, node
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("commit", ["replicated", "lost"])
 async def test_a_verdict_from_the_old_primary_stores_no_half_on_the_new_one(commit):
     has_verdict, is_promoted = asyncio.Event(), asyncio.Event()

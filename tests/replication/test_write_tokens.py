@@ -27,6 +27,7 @@ async def shown(node, token, id):
     return view.get(id).value
 
 
+@pytest.mark.heavy
 async def test_every_node_shows_a_write_after_the_promotion_instead_of_a_lost_higher_version():
     ids = IDS[:6]
     with running_pair() as pair:

@@ -28,6 +28,7 @@ TINY = Sizes(
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path, monkeypatch):
     monkeypatch.setattr(shared, "RESULTS", tmp_path)
     monkeypatch.setitem(sys.modules, "ray", None)

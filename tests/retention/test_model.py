@@ -259,6 +259,7 @@ def server(engine, request, monkeypatch):
     return request.getfixturevalue("postgres") if engine == "postgresql" else None
 
 
+@pytest.mark.heavy_cases("postgresql")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
     machine = Machine(server)
@@ -286,6 +287,7 @@ def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
         machine.teardown()
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("*-postgresql")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 @pytest.mark.parametrize(

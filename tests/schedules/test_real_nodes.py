@@ -61,6 +61,7 @@ async def limit_has(system, holding, waiting):
     return status is not None and (status.holding, status.waiting) == (holding, waiting)
 
 
+@pytest.mark.heavy_cases("postgresql")
 async def test_an_operator_manages_schedules_and_sees_a_held_run_in_both_listings(url):
     async with ActorSystem(url, shards=4, schedules={"yearly": YEARLY.runs(sched_limited, "broken")}) as system:
         await system.get(Schedule, "[b]old\x1b").set(YEARLY.runs(sched_shared))

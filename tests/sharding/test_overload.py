@@ -362,6 +362,7 @@ def test_a_node_joins_an_overloaded_cluster_and_takes_its_share():
 
 @pytest.mark.slow
 @pytest.mark.thorough
+@pytest.mark.heavy
 def test_calls_do_not_get_slower_in_a_long_overload_and_no_limit_outlasts_it(monkeypatch):
     async def call(system, number):
         await system.get(Quote, str(number % 20)).price_quickly()

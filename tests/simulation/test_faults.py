@@ -84,6 +84,7 @@ def test_each_kind_of_fault_alone_does_no_harm_with_further_seeds(kind: str, int
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_what_users_do_wrong_is_done() -> None:
     """Faults 27 to 29, which are in the workload: handlers fail, callers hang up, readers are slow; and what is sent is
     refused, cannot be handled at once, is answered."""
@@ -116,6 +117,7 @@ def assert_no_harm(capacity: Capacity) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_an_io_error_on_each_single_write_does_no_harm() -> None:
     for number in itertools.count(1):
         capacity = small()
@@ -127,6 +129,7 @@ def test_an_io_error_on_each_single_write_does_no_harm() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_an_io_error_on_each_single_sync_ends_the_process_and_does_no_harm() -> None:
     for number in itertools.count(1):
         capacity = small()

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 SEEDS_MAX = 10
 
 
+@pytest.mark.heavy
 def test_without_faults_no_request_fails_and_each_hold_is_freed_within_a_second():
     shop, findings = run_shop(1, has_faults=False, seconds=8)
     assert not findings, "\n".join(findings)

@@ -87,6 +87,7 @@ async def test_no_call_outside_home_fails_without_home(simulated_cluster, kind: 
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_except("store_failover*", "partition*")
 @pytest.mark.parametrize(
     ("kind", "node", "partition"),
     [
@@ -201,6 +202,7 @@ async def steps_within(seconds: float) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P28")
 async def test_a_pause_waits_until_an_excluded_node_has_lost_its_shards(simulated_cluster) -> None:
     cluster = await start(simulated_cluster)
@@ -224,6 +226,7 @@ def seem_old(cluster: SimulatedCluster, node) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P28")
 async def test_an_old_pauser_gets_a_version_that_no_node_has(simulated_cluster) -> None:
     cluster = await start(simulated_cluster)

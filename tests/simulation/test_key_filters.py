@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 SEEDS_MAX = 30
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P3")
 @pytest.mark.parametrize("block", slow_after(0, range(40), long_after=1))
 def test_no_repeated_key_is_missed_while_filters_load_expire_and_overflow(block, sim_seed):

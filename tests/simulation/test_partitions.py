@@ -49,6 +49,7 @@ def test_nothing_is_found_if_notes_are_swept_at_once(workload: str, monkeypatch,
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_requests_pauses_and_workers_survive_failing_partitions(sim_seed: int) -> None:
     steering.Trial(sim_seed, partitions=3).run()
     pool_swarm.world_of("all", sim_seed, partitions=3).play(pool_swarm.workload)

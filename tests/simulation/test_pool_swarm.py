@@ -20,6 +20,7 @@ def test_the_invariants_hold(mode, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_seed_determines_the_run():
     first, second = world_of("all", 3), world_of("all", 3)
     first.play(workload)

@@ -23,6 +23,7 @@ NAME = "tests.simulation.toy:TOY"
 
 @pytest.mark.parametrize("processes", [1, 3])
 @pytest.mark.slow
+@pytest.mark.heavy_cases("3")
 def test_all_seeds_are_run_once_and_what_they_found_comes_in_their_order(processes: int) -> None:
     shown: list[int] = []
     newest: list[int] = []

@@ -28,6 +28,7 @@ def assert_nothing_found(seeds: range) -> None:
         assert not found, "\n".join([*map(str, found), f"repeat with: {CAPACITY.repeat(seed)}"])
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P3")
 @pytest.mark.parametrize("number", slow_after(0, range(TESTS), long_after=1))
 def test_fixed_seeds_find_nothing(number: int) -> None:
@@ -35,6 +36,7 @@ def test_fixed_seeds_find_nothing(number: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_nothing_is_found_if_every_node_counts_as_busy(monkeypatch, sim_seed: int) -> None:
     monkeypatch.setattr("actorkit.journal.writer._BUSY_FROM", 1)
     assert_nothing_found(range(sim_seed, sim_seed + SEEDS_EACH))
@@ -47,6 +49,7 @@ def test_fresh_seeds_find_nothing(number: int, sim_seed: int) -> None:
     assert_nothing_found(range(first, first + SEEDS_EACH))
 
 
+@pytest.mark.cpu_max_s(20)
 @pytest.mark.parametrize("path", slow_after(3, REGRESSIONS), ids=lambda path: path.stem)
 def test_what_was_found_once_is_not_found_again(path: Path) -> None:
     case = Case.decode(path.read_bytes(), Load)
@@ -55,6 +58,7 @@ def test_what_was_found_once_is_not_found_again(path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_one_seed_gives_one_run_in_processes_with_other_hashes(sim_seed: int) -> None:
     command = [
         *(sys.executable, "-m", "actorkit.testing.simulation.command", "tests.simulation.trials:CAPACITY"),

@@ -58,6 +58,7 @@ def test_a_case_outlives_the_process_as_json() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_failing_run_is_made_smaller_kept_in_a_file_and_found_again_until_it_is_mended(tmp_path: Path) -> None:
     """The whole way, on the capacity service with its deduplication turned off."""
     switch = next(switch for switch in SWITCHES if switch.name == "deduplication")

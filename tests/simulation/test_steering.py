@@ -23,12 +23,14 @@ def test_requests_and_pauses_survive_faults(sim_seed):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_more_seeds_reach_every_situation():
     seen = sum((Trial(seed).run() for seed in range(2, 7)), Counter())
     assert set(seen) == {"reply", "RunEnded", "Unanswered", "pause", "pause of the workflow", "hold"}
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.parametrize("complaint", _SWITCHES)
 def test_the_trial_finds_a_fault(complaint):
     with _SWITCHES[complaint](), pytest.raises(AssertionError, match=complaint):

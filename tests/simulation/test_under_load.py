@@ -46,6 +46,7 @@ async def assert_that_the_rate_returns(sale: Sale, earlier: float, *, within_s: 
     assert sale.goodput(calm_from_s, sale.now_s) > 0.9 * earlier, sale.timeline()
 
 
+@pytest.mark.heavy_except("crash", "partition", "pause", "slow_disk", "lost_store_answers")
 @pytest.mark.verifies("P9", "P11")
 @pytest.mark.parametrize("kind", slow_after(1, KINDS))
 def test_the_rate_returns_after_each_kind_of_fault(kind: str) -> None:
@@ -107,6 +108,7 @@ def test_a_rolling_deploy_fails_no_call(seed: int) -> None:
     assert sale.world.findings() == []
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P9")
 @pytest.mark.parametrize("seed", slow_after(0, [CI_SEED, *FURTHER_SEEDS], long_after=1))
 def test_three_times_the_peak_is_refused_and_passes_by_itself(seed: int) -> None:

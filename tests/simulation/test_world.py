@@ -88,6 +88,7 @@ def in_another_process(seed: int, hash_seed: str) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_one_seed_is_one_trace_in_every_process() -> None:
     seeds = (3, 11, 29)
     here = [capacity_of(seed).world.digest for seed in seeds]
@@ -199,6 +200,7 @@ def test_a_node_whose_store_fails_ends_by_itself_and_is_started_again() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_hours_until_a_reminder_pass_at_once_whatever_becomes_of_its_node() -> None:
     async def story(world: World) -> list[int]:
         counter = world.client("client").get(Counter, "c")

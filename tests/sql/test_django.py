@@ -65,6 +65,7 @@ assert "sqlalchemy" not in sys.modules
 """
 
 
+@pytest.mark.heavy_cases("postgresql")
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize("backend", ["sqlite3", "postgresql"])
 def test_a_step_takes_effect_once(backend, postgres, role, tmp_path):

@@ -267,6 +267,7 @@ def sql_never_ends(session: Session = inject(db)) -> None:
     sleep_in_the_server(session)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_async", [False])
 async def test_a_query_ends_with_its_process(on_postgres, monkeypatch):
     monkeypatch.setenv("SHOP_URL", on_postgres.url)

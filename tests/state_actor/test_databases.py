@@ -211,6 +211,7 @@ class Page(StateActor[Visits]):
 )
 
 
+@pytest.mark.heavy
 async def test_diff_compares_the_latest_states(tmp_path, monkeypatch):
     def diff():
         monkeypatch.setattr(Repository.reset, "__defaults__", (VISITS, *Repository.reset.__defaults__[1:]))

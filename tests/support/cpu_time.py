@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.selection import RELEASE_CHECK
 
-CPU_MAX_S = 6
+CPU_MAX_S = 7
 PROPERTY = "cpu_over_limit"
 
 

@@ -23,6 +23,7 @@ _SEARCH_S = 60 * float(os.environ.get("SYSTEM_MINUTES", "1"))
 _FAILURES_MAX = 10
 
 
+@pytest.mark.heavy
 @pytest.mark.timeout(600)
 def test_on_sqlite(sim_seed: int) -> None:
     trial = Trial(None, 1)

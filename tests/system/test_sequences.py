@@ -255,12 +255,23 @@ def test_every_operation_is_in_a_sequence() -> None:
     assert set(OPERATIONS) == {step.operation for steps in ALL.values() for step in steps}
 
 
+@pytest.mark.heavy_cases(
+    "presence leaves with*",
+    "a write token*",
+    "a busy node*",
+    "late calls, gaps*",
+    "a latest state*",
+    "a sharded actor*",
+    "a workflow can*",
+    "running and queued*",
+)
 @pytest.mark.parametrize("name", slow_after(4, ON_SQLITE))
 def test_on_sqlite(name: str) -> None:
     run_sequence(ON_SQLITE[name], None)
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("an order outlasts*", "a crash stamps*", "a SQL step*")
 @pytest.mark.parametrize("name", CRASHES_AND_EFFECTS)
 def test_effects_on_sqlite(name: str) -> None:
     run_sequence(CRASHES_AND_EFFECTS[name], None)
@@ -273,12 +284,14 @@ def test_effects_on_postgresql(name: str, postgres: PostgresServer) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("compact shrinks every*", "orders go to*")
 @pytest.mark.parametrize("name", ON_POSTGRESQL)
 def test_on_postgresql(name: str, postgres: PostgresServer) -> None:
     run_sequence(ON_POSTGRESQL[name], postgres)
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", ON_BOTH)
 def test_steering_from_postgresql(name: str, postgres: PostgresServer) -> None:
     """The copy in each sequence moves the journal to SQLite."""
@@ -291,6 +304,7 @@ def test_steering_on_sqlite(name: str) -> None:
     run_sequence(ON_BOTH[name], None)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.long if n > 1 else pytest.mark.slow) for n, name in enumerate(ALL)]
 )

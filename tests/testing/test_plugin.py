@@ -153,6 +153,7 @@ async def test_cluster(simulated_cluster):
     )
 
 
+@pytest.mark.heavy
 def test_a_seed_gives_the_same_run_and_without_one_each_run_has_another(run_once: Run) -> None:
     source = """
 async def test_prints(actor_system, sim_seed):
@@ -191,6 +192,7 @@ async def test_pinned(actor_system, sim_seed):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_many_seeds_under_xdist(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_pools=POOL + "def test_it(sim_seed): pass")
     pytester.runpytest_subprocess("-n2", "--sim-runs=6", "--testrunuid=build-17").assert_outcomes(passed=6)

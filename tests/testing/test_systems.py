@@ -35,6 +35,7 @@ async def test_hours_pass_at_once_and_reminders_come_due(actor_system: ActorSyst
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 async def test_a_test_can_skip_a_year(actor_system: ActorSystems) -> None:
     hall = (await actor_system(Hall)).get(Hall, "h")
     await hall.add(seats=["a"])

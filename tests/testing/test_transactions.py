@@ -84,6 +84,7 @@ def test_the_test_itself_can_use_transactions():
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_replay_shows_the_calls_of_a_transaction_that_differs():
     with pytest.raises(AssertionError, match=r"(?s)not deterministic.*atomically\(.*Till/ann\.put\(1\)"):
         replayed_everywhere(to(by_hash, "h").start())

@@ -51,6 +51,7 @@ def test_also_while_it_is_undone() -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 @pytest.mark.parametrize(("is_given", "left"), [(True, 99), (False, 100)])
 def test_the_world_around_it_sends_signals_and_a_month_passes_at_once(is_given: bool, left: int) -> None:
     async def decide(system: ActorSystem) -> None:
@@ -82,6 +83,7 @@ def test_a_check_that_fails_says_after_which_death() -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("<lambda>-tests.approved/t does not*")
 @pytest.mark.parametrize(
     ("start", "why"),
     [

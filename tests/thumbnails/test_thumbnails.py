@@ -145,6 +145,7 @@ async def url_of(service):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_visitor_watches_cancels_and_uploads(tmp_path):
     from playwright.async_api import expect
 
@@ -172,6 +173,7 @@ async def test_a_visitor_watches_cancels_and_uploads(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_an_album_continues_after_its_separate_worker_is_killed(tmp_path):
     async with running(f"{SERVICE} --slots 0", tmp_path) as service, client(await url_of(service)) as http:
         id = await create(http, first=photo(), second=photo())

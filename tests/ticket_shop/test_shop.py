@@ -103,6 +103,7 @@ async def test_a_large_order_goes_on_when_what_it_is_has_been_approved(shop: Sho
 
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not on the PATH")
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.timeout(300)
 async def test_the_page_lists_orders_and_how_far_they_are(tmp_path: Path) -> None:
     async with shop_process(tmp_path) as shop:
@@ -125,6 +126,7 @@ async def test_the_page_lists_orders_and_how_far_they_are(tmp_path: Path) -> Non
 
 @pytest.mark.timeout(300)
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_killed_between_the_charge_and_the_tickets_an_order_ends_with_one_of_each(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / outside.MAIL, isolation_level=None)) as mail_service:
         mail_service.execute("BEGIN EXCLUSIVE")  # it is down, and no order comes further than that
@@ -141,6 +143,7 @@ async def test_killed_between_the_charge_and_the_tickets_an_order_ends_with_one_
 
 @pytest.mark.timeout(300)
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_no_seat_is_sold_twice_although_all_want_the_same_and_a_node_is_killed(tmp_path: Path) -> None:
     random = Random(14)
     wanted = {f"o-{number}": random.sample(HALL[:16], random.randint(1, 4)) for number in range(40)}

@@ -62,6 +62,7 @@ def in_an_overload(monkeypatch, beside):
     return run(story, more_entities=[book_once.runs])
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P9")
 def test_transactions_are_refused_early_although_most_calls_are_quick(monkeypatch):
     during, after, quick = in_an_overload(
@@ -78,6 +79,7 @@ def test_transactions_are_refused_early_although_most_calls_are_quick(monkeypatc
     assert max(each.took_s for each in recovered) < 1
 
 
+@pytest.mark.heavy
 def test_transactions_with_a_long_deadline_are_not_refused(monkeypatch):
     async def beside(world, node):
         quick = asyncio.ensure_future(offer(world, node, quick_call, rate=150, seconds=20))
@@ -90,6 +92,7 @@ def test_transactions_with_a_long_deadline_are_not_refused(monkeypatch):
     assert set(names(patient)) == {"answered"}
 
 
+@pytest.mark.heavy
 @pytest.mark.pure
 def test_the_transactions_of_workflows_are_not_refused(monkeypatch):
     refused = []
@@ -178,6 +181,7 @@ def test_each_refused_transaction_is_counted(monkeypatch):
     assert aborted == outcomes["Unavailable"]
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P9")
 def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_burst(monkeypatch):
     outcomes = []

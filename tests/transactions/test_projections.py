@@ -304,6 +304,7 @@ async def test_a_share_that_release_0_2_0_has_passed_alone_is_not_repeated(scrib
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.timeout(300)
 @pytest.mark.verifies("P24", "P18")
 @pytest.mark.parametrize("url", ["postgresql"], indirect=True)

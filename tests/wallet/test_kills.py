@@ -29,6 +29,7 @@ async def ids_served_by_mortal(url: str, prefix: str) -> Callable[[str], str]:
     return lambda kind: next(id for id in ids if owners[shard_of(f"{kind}/{id}", len(owners))].startswith(f"{MORTAL}#"))
 
 
+@pytest.mark.heavy
 @pytest.mark.long_cases("postgresql")
 @pytest.mark.verifies("P15")
 @pytest.mark.timeout(300)

@@ -85,6 +85,7 @@ async def test_the_audit_waits_for_the_late_half_of_a_transaction(payer: str, pa
 
 @pytest.mark.long_cases("sqlite")
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_every_snapshot_and_audit_adds_up_while_a_node_dies_between_two_commits(

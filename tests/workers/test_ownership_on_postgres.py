@@ -44,6 +44,7 @@ async def queues(run):
     await until(is_waiting)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_paused_runs_follow_a_terminated_child_in_their_order(postgres, partitions):
     url = f"{postgres.url}&schema={postgres.new_schema()}"

@@ -161,6 +161,7 @@ async def test_a_worker_that_adopts_orphans_like_process_1_reaps_them():
         ctypes.CDLL(None).prctl(set_child_subreaper, 0, 0, 0, 0)
 
 
+@pytest.mark.heavy
 async def test_a_slot_that_cannot_restart_backs_off_and_returns_its_steps():
     """https://github.com/attevon-llc/OpenTranscribe/issues/631"""
     Path("fragile.py").write_text("import os; assert not os.path.exists('broken'), 'half deployed'")

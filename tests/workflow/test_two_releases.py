@@ -43,6 +43,7 @@ def test_0_1_1_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_ne
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
 
 
+@pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("starts", ["the release", "the working tree"])
 @pytest.mark.parametrize("release", with_previous("0.2.0"))
 def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, release, starts):

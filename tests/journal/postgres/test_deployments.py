@@ -99,6 +99,7 @@ async def test_epochs_grow_when_an_old_dump_is_restored(postgres, url):
             assert await journal.append([some_append(0, epoch=before.epoch)]) == [Fenced(after.epoch)]
 
 
+@pytest.mark.heavy
 async def test_two_standbys_that_were_both_promoted_are_refused(own_postgres):
     schema = own_postgres.new_schema()
     async with opened(own_postgres, schema):

@@ -110,6 +110,7 @@ async def promote_behind(pair):
     assert await sql(pair.standby, "SELECT pg_promote()")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "wal_functions", [pytest.param(True, marks=pytest.mark.long), pytest.param(False, marks=pytest.mark.slow)]
 )

@@ -25,6 +25,7 @@ def check(style, bank, script):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_seats_and_money_match():
     settings(_generous, max_examples=100)(_orders(check))()
 

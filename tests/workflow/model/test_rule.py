@@ -21,6 +21,7 @@ def check(scenario):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P15")
 @settings(_generous, max_examples=200)
 @given(scenarios())
@@ -36,6 +37,7 @@ def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.verifies("P27", "P28")
 @settings(_generous, max_examples=50)
 @given(steered_scenarios())

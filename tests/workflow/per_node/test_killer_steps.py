@@ -297,6 +297,7 @@ actorkit.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
 def test_a_real_process_comes_to_rest_and_logs_the_step(tmp_path, end):
     (tmp_path / "program.py").write_text(PROGRAM.format(end=end))

@@ -160,6 +160,7 @@ def die(cluster: SimulatedCluster) -> None:
 @pytest.mark.verifies("P15")
 @pytest.mark.parametrize(("cents", "ending"), [(30, "paid"), (101, "not enough money")])
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_totals_are_exact_wherever_the_process_dies(
     simulated_cluster: SimulatedClusters, cents: int, ending: str
 ) -> None:
@@ -206,6 +207,7 @@ async def look_at_the_clock(run: Run, account: str) -> int:
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 @pytest.mark.verifies("P15")
 async def test_what_depends_on_the_clock_is_the_same_after_a_crash(simulated_cluster: SimulatedClusters) -> None:
     cluster = await simulated_cluster(Account, look_at_the_clock.runs)
