@@ -60,6 +60,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench compare plots format lock clean
 .PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
+.PHONY: check-source check-mypy check-pyright
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
@@ -119,7 +120,7 @@ test-python-$(OLDEST): MORE := --marked=oldest_python
 test-python-$(NEWEST): MORE := --marked=newest_python
 # Hypothesis draws other inputs on each Python, so its tests would be a new search.
 $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated' \
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated $(MORE_TERMS)' \
 		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(MORE) $(WITH_REPEATS) $(PYTEST_ARGS)
 
 # The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
@@ -135,7 +136,7 @@ environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
 
 # The part of test-pythons that runs for each change. The empty MORE leaves only the tests that are marked each_python.
 test-outer-pythons: outer-environments
-	$(MAKE) --keep-going MORE= test-python-$(OLDEST) test-python-$(NEWEST)
+	$(MAKE) --keep-going MORE= MORE_TERMS='and not $(RELEASE_CHECK)' test-python-$(OLDEST) test-python-$(NEWEST)
 
 outer-environments: $(ENVIRONMENTS)/$(OLDEST)/.ready $(ENVIRONMENTS)/$(NEWEST)/.ready
 
@@ -215,13 +216,20 @@ simulate: $(VENV)/.ready-to-develop
 nemesis: $(VENV)/.ready-to-develop
 	@$(BIN)/python -m tests.processes.nemesis --minutes $(MINUTES) $(NEMESIS_ARGS)
 
-check: $(VENV)/.ready-to-develop
+# Three targets, so that `make --jobs 2 check` uses two cores.
+check: check-source check-mypy check-pyright
+
+check-source: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check $(LINTED)
 	$(BIN)/python -m ruff format --check $(LINTED)
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m tests.compatibility.surface
 	$(BIN)/python -m docs._ext.reference --check
+
+check-mypy: $(VENV)/.ready-to-develop
 	$(BIN)/python -m mypy
+
+check-pyright: $(VENV)/.ready-to-develop
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 
 docs: $(VENV)/.ready-to-develop

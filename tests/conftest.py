@@ -83,6 +83,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _is_named_by(item: pytest.Item, marker: str) -> bool:
     """Return whether the id of a test's case matches one of the marker's patterns."""
     patterns = [pattern for mark in item.iter_markers(marker) for pattern in mark.args]
+    if patterns and not hasattr(item, "callspec"):
+        raise pytest.UsageError(f"{item.nodeid} has no cases for {marker} to match. Mark the whole test instead.")
     return any(fnmatchcase(item.callspec.id, pattern) for pattern in patterns)
 
 

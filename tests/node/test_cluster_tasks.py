@@ -115,7 +115,7 @@ async def test_a_task_runs_beside_an_older_node_that_owns_all_shards(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.heavy
+@pytest.mark.cpu_max_s(12)
 @pytest.mark.short_lease
 def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_path, monkeypatch):
     save_files("how-to/cluster-tasks.md", tmp_path)

@@ -11,7 +11,7 @@ from tests.processes.namespaces import inside, why_not
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-long_if_namespaces_work = pytest.mark.slow if why_not() else pytest.mark.long
+long_if_namespaces_work = pytest.mark.heavy if why_not() else pytest.mark.long
 """For a test that repeats faults of the test with namespaces."""
 
 

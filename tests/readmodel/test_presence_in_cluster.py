@@ -319,6 +319,7 @@ def test_nodes_agree_after_partitions_freezes_and_kills(sim_seed, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.parametrize("switch", ["disconnected", "outdating"])
 def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, switch):
     if switch == "disconnected":

@@ -303,6 +303,7 @@ def test_no_read_is_stale_under_a_swarm_of_faults(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.pure
 def test_the_simulation_catches_a_reader_that_trusts_a_recent_digest(monkeypatch):
     sure_s = Catalog.sure_s

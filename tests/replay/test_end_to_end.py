@@ -3,8 +3,8 @@
 All of them, with ten kills, on one node and then on three, all of which are asked for availability all the while
 (``REPLAY_READS`` times for each command)::
 
-    REPLAY_BOOKINGS=119390 REPLAY_KILLS=10 make test-slow PYTEST_ARGS="-k is_killed --timeout 3600"
-    REPLAY_BOOKINGS=119390 REPLAY_KILLS=10 make test-slow PYTEST_ARGS="-k are_killed --timeout 3600"
+    REPLAY_BOOKINGS=119390 REPLAY_KILLS=10 pytest tests/replay -k is_killed --timeout 3600
+    REPLAY_BOOKINGS=119390 REPLAY_KILLS=10 pytest tests/replay -k are_killed --timeout 3600
 """
 
 from __future__ import annotations

@@ -295,6 +295,7 @@ async def test_a_read_confirms_only_earlier_answers(simulated_cluster) -> None:
 
 @pytest.mark.pure
 @pytest.mark.slow
+@pytest.mark.mutation
 @pytest.mark.parametrize(
     "switch",
     [
@@ -309,6 +310,7 @@ async def test_without_its_confirmation_an_answer_is_stale(simulated_cluster, sw
 
 
 @pytest.mark.slow
+@pytest.mark.mutation
 async def test_the_check_finds_stale_reads_if_epochs_are_not_compared(simulated_cluster) -> None:
     with edited(WithoutHome._confirm, "if lease.epoch ==", "if True or lease.epoch ==")():
         cluster = await start(simulated_cluster)

@@ -1,7 +1,7 @@
 """A PostgreSQL server for tests, from the programs that ``tests.support.programs`` installs.
 
 The server syncs its commits, as in production, and listens on a Unix socket, so it needs no free port. When the process
-that started it exits, even by a signal, the server stops and its files are removed.
+that started it exits, even by a signal, a running server stops and its files are removed.
 """
 
 from __future__ import annotations

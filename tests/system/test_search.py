@@ -1,4 +1,4 @@
-"""Generated sequences of operations. CI repeats one; `make test-long` searches for as long as it is told.
+"""Generated sequences of operations. The release check repeats one, and `make test-long` searches for more.
 
 A failure lists its sequence. It is neither shrunk nor replayed, because each attempt takes many seconds.
 """

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.programs import node_environment
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +55,10 @@ def by_mypy(tmp_path: Path) -> set[tuple[str, int]]:
 def by_pyright(tmp_path: Path) -> set[tuple[str, int]]:
     """The files say ``pyright: strict`` themselves."""
     command = [*(sys.executable, "-m", "pyright", "--pythonpath", sys.executable, "--outputjson"), *map(str, FILES)]
-    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    environment = node_environment()
+    if shutil.which("node", path=environment["PATH"]) is None:
+        pytest.skip("node is not on the PATH")
+    run = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert run.returncode in (0, 1), run.stdout + run.stderr
     found = json.loads(run.stdout)["generalDiagnostics"]
     for one in found:
