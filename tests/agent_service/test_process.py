@@ -125,6 +125,7 @@ def test_a_turn_survives_two_kills_with_no_finished_request_repeated_and_an_exac
         assert client.get("acme").json() == {"budget": 10_000, "used": used}
 
 
+@pytest.mark.heavy
 def test_an_unknown_model_stops_the_start(tmp_path):
     command, env = (
         [sys.executable, "-m", "examples.agent_service"],

@@ -92,6 +92,7 @@ async def test_a_restore_stops_a_projection_until_it_is_rebuilt(prometheus, jour
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @scenario("ProjectionDeadLetters")
 async def test_a_projection_cannot_process_an_event(prometheus, journal, database, defects):
     async with node(journal) as system, Projections(system, database, [AlertTotals]):

@@ -269,6 +269,7 @@ async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_o
         assert faults == []
 
 
+@pytest.mark.heavy
 async def test_blocked_storage_a_password_in_the_address_a_held_key_and_a_hidden_tab(tmp_path):
     async with chromium() as browser, serving(settings(tmp_path)) as service:
         await service.pool("gpu", 8)

@@ -74,6 +74,7 @@ def test_a_node_runs_the_tasks_and_projections_of_its_file(project):
     assert alone.returncode == 0
 
 
+@pytest.mark.heavy
 def test_a_node_whose_tables_cannot_be_opened_says_so_and_leaves(project):
     urls = 'journal = "sqlite:///shop.db"\ndatabase = "sqlite:///missing/reports.db"\n'
     (project / "actorkit.toml").write_text(NODE + urls)

@@ -47,6 +47,7 @@ def test_a_node_runs_the_modules_of_the_current_directory_until_sigterm(tmp_path
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.cpu_max_s(15)
 def test_a_drained_node_hands_its_shards_to_another(tmp_path: Path) -> None:
     write_shop(tmp_path)

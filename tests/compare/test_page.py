@@ -63,6 +63,7 @@ def test_new_figures_replace_only_the_text_between_the_markers_of_the_readme():
         with_figures(f"before\n{BEGIN}\nafter", service)
 
 
+@pytest.mark.heavy
 def test_a_ratio_shows_the_rates_of_its_own_round(tmp_path):
     stored = json.loads(RESULTS.read_text())
     ours = {"peak": {"many": {"own": [111, 111, 111]}}}
@@ -75,6 +76,7 @@ def test_a_ratio_shows_the_rates_of_its_own_round(tmp_path):
     assert "| casty | 200 (100 to 400) | 300 ÷ 100 = **3.00** (0.50 to 4.50) |" in text
 
 
+@pytest.mark.heavy
 def test_the_page_reports_a_faster_peer_failures_and_missing_peers(tmp_path):
     stored = json.loads(RESULTS.read_text())
     results = {"actorkit": stored["actorkit"], "casty": json.loads(json.dumps(stored["actorkit"]))}
@@ -118,6 +120,7 @@ def test_the_page_divides_the_rate_on_the_large_journal_by_that_on_the_empty_one
     assert "| all entities | 400 | 300 | 300 ÷ 400 = **0.75** | 100 + 200 | 300 + 400 | 2 |" in text
 
 
+@pytest.mark.heavy
 def test_the_page_shows_the_compiled_form_beside_the_pure_one(tmp_path):
     stored = json.loads(RESULTS.read_text())
     ours = {
@@ -142,6 +145,7 @@ def with_light_rounds(own, baseline):
     return pekko | {"light": {"own": own, "baseline": baseline}, "plan": pekko["plan"] | LIGHT_PLAN}
 
 
+@pytest.mark.heavy
 def test_the_page_gives_the_range_of_the_latencies_and_claims_only_what_every_round_shows(tmp_path):
     pekko = with_light_rounds([light(1, 4), light(1.5, 5), light(1, 9)], [light(2, 11), light(2, 12), light(3, 3)])
     text = write_page({"pekko": pekko}, tmp_path).read_text()
@@ -160,6 +164,7 @@ def test_a_failure_is_slower_than_any_reply_and_neither_a_tie_nor_one_round_is_a
     assert has_lower_latency(pekko, "p99_ms") is is_lower
 
 
+@pytest.mark.heavy
 def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency(tmp_path):
     pekko = with_light_rounds([light(1, 2)] * 3, [light(1, 2)] * 3)
     older = {name: value for name, value in pekko.items() if name != "light"}

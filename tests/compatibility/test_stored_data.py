@@ -61,6 +61,7 @@ def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release)
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.heavy_cases("0.4.0-partitions", "0.5.0-partitions")
 @pytest.mark.long_cases("0.3.0-postgresql", "*backup")
 @pytest.mark.parametrize(
     ("release", "source"),

@@ -107,6 +107,7 @@ async def test_the_metrics_count_sharded_actors_by_class(system):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_both_kinds_in_a_browser(system, tmp_path):
     async def shows_all_sensors():
         text = (await Visitor(system).get(url("/cluster"))).text

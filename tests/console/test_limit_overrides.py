@@ -102,6 +102,7 @@ async def test_the_command_line_and_a_client_set_and_reset_overrides(tmp_path, m
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_the_form_works_on_a_laptop_and_a_phone(tmp_path):
     async with chromium() as browser, slowed(tmp_path) as (system, _):
         page, faults = await open_page(browser)

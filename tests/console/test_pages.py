@@ -414,6 +414,7 @@ async def test_the_listings_of_the_command_line_have_json(bank):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_top_has_json_and_a_node_imports_the_console_only_when_it_is_opened(bank):
     program = """
 import asyncio, sys, actorkit

@@ -60,6 +60,7 @@ def test_a_refactoring_a_new_field_and_a_versioned_workflow_change_pass(reposito
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_an_event_that_the_new_code_cannot_apply_and_a_removed_workflow_are_findings(repository):
     domain = SHOP.replace("async def checkout", "async def renamed")
     status, report = repository.diff("--limit=1", domain=domain, rules="def price(item):\n    return {'tea': 3}[item]")
@@ -71,6 +72,7 @@ def test_an_event_that_the_new_code_cannot_apply_and_a_removed_workflow_are_find
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_an_incompatible_event_is_reported_as_a_refusal_to_start(repository):
     status, report = repository.diff(
         "--limit=0", domain=SHOP.replace("    count: int\n", "    count: int\n    x: int = 0\n")

@@ -81,6 +81,7 @@ def diff(url, tmp_path):
     return run
 
 
+@pytest.mark.heavy
 def test_a_workflow_may_be_dropped_once_retention_has_removed_its_runs(diff):
     status, report = diff(ALL, ACCOUNTS, "--type", "Account", "--type", "campaign")
     assert (status, report["problems"]) == (1, ["A node would refuse to start: invoice: no class has this name"])

@@ -87,6 +87,7 @@ async def test_all_partitions_are_archived_cleaned_packed_measured_and_copied(ur
     await check(copy_url)
 
 
+@pytest.mark.heavy
 async def test_compact_shrinks_the_notes_of_each_partition_but_no_table_of_the_application(postgres):
     partitions = schema_urls(postgres, 2)
     (single,) = schema_urls(postgres, 1)

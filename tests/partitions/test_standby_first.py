@@ -101,11 +101,13 @@ async def money_made(servers, how):
     return credits[1] - debits[0], credits[0] - debits[1]
 
 
+@pytest.mark.heavy
 @in_both_ways
 async def test_a_commit_that_a_promotion_takes_back_neither_makes_nor_loses_money(servers, how):
     assert await money_made(servers, how) == (0, 0)
 
 
+@pytest.mark.mutation
 @in_both_ways
 async def test_without_the_confirmation_one_transfer_loses_money_and_the_other_makes_some(servers, how, monkeypatch):
     async def do_nothing(*_, **__):

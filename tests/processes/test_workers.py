@@ -159,6 +159,7 @@ async def test_a_worker_keeps_its_steps_and_results_while_all_nodes_are_dead(far
     await kill_nodes_until_a_step_has_ended(farm, skips_leases=True)
 
 
+@pytest.mark.heavy
 @pytest.mark.verifies("P25")
 async def test_steps_outlast_a_crash_of_the_database(farm, server):
     during, after = await rendering(farm, "during"), await rendering(farm, "after")
@@ -242,6 +243,7 @@ async def test_a_step_that_always_segfaults_fails_or_holds_its_run_and_says_how(
 # Workers stop
 
 
+@pytest.mark.heavy
 async def test_after_sigterm_a_worker_finishes_its_step_and_takes_no_other(farm):
     async def offers_nothing():
         return not await farm.workers()

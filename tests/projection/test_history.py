@@ -111,6 +111,7 @@ async def test_a_restore_is_noticed_after_retention_has_removed_the_cursors_reco
         await follow(shop, projection)
 
 
+@pytest.mark.heavy
 @slow
 @settings(max_examples=6, deadline=None)
 @given(

@@ -146,6 +146,7 @@ async def test_an_entity_decides_one_command_at_a_time_for_all_processes_while_t
         assert [text for text in notes if text.startswith(f"{node}")] == [f"{node} {number}" for number in range(50)]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(1))
 async def test_a_killed_process_loses_nothing_that_it_acknowledged(cluster: Cluster, seed: int) -> None:
     """Fault 30, with keys: after each kill whatever got no answer is sent again, and acts once."""

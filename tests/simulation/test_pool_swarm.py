@@ -11,6 +11,7 @@ pytestmark = pytest.mark.thorough
 MODES = ("nodes", "messages", "workers", "all")
 
 
+@pytest.mark.heavy_cases("*-1")
 @pytest.mark.parametrize("seed", slow_after(1, range(3), long_after=2))
 @pytest.mark.parametrize("mode", MODES)
 def test_the_invariants_hold(mode, seed):

@@ -46,7 +46,7 @@ async def assert_that_the_rate_returns(sale: Sale, earlier: float, *, within_s: 
     assert sale.goodput(calm_from_s, sale.now_s) > 0.9 * earlier, sale.timeline()
 
 
-@pytest.mark.heavy_except("crash", "partition", "pause", "slow_disk", "lost_store_answers")
+@pytest.mark.heavy_except("crash", "partition")
 @pytest.mark.verifies("P9", "P11")
 @pytest.mark.parametrize("kind", slow_after(1, KINDS))
 def test_the_rate_returns_after_each_kind_of_fault(kind: str) -> None:

@@ -256,6 +256,13 @@ def test_every_operation_is_in_a_sequence() -> None:
 
 
 @pytest.mark.heavy_cases(
+    "a lost run*",
+    "a restore completes*",
+    "a key filter*",
+    "a request that*",
+    "a held run*",
+    "retention does not*",
+    "a shard that*",
     "presence leaves with*",
     "a write token*",
     "a busy node*",
@@ -271,7 +278,7 @@ def test_on_sqlite(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.heavy_cases("an order outlasts*", "a crash stamps*", "a SQL step*")
+@pytest.mark.heavy_cases("callers get one*", "a closed run*", "an order outlasts*", "a crash stamps*", "a SQL step*")
 @pytest.mark.parametrize("name", CRASHES_AND_EFFECTS)
 def test_effects_on_sqlite(name: str) -> None:
     run_sequence(CRASHES_AND_EFFECTS[name], None)

@@ -141,6 +141,7 @@ def line_of(text: str) -> str:
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 def test_a_body_that_depends_on_its_history_alone_is_replayed_in_other_processes() -> None:
     replayed_everywhere(to(transfer, "t").start("ann", "bob", 30))
 

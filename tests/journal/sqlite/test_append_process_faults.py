@@ -299,6 +299,7 @@ async def test_a_close_that_is_cancelled_leaves_no_thread(file: Path) -> None:
     await journal.close()
 
 
+@pytest.mark.heavy
 async def test_starting_and_closing_at_any_moment_leaves_nothing_open(file: Path) -> None:
     """27: cancelled at the n-th turn of the loop, for many n."""
     journal = await opened(file)

@@ -45,6 +45,7 @@ def test_a_run_that_is_asked_and_steered_behaves_as_the_model(scenario):
     check(scenario)
 
 
+@pytest.mark.heavy
 @settings(_generous, max_examples=40)
 @given(races())
 def test_an_action_that_races_with_the_end_comes_either_before_or_after_it(scenario):

@@ -166,6 +166,7 @@ speeches = st.tuples(
 )
 
 
+@pytest.mark.heavy
 @settings(max_examples=25, deadline=None)
 @given(
     program=st.lists(st.tuples(st.sampled_from(["speak", "speak", "say", "both", "sleep"]), speeches), max_size=5),
