@@ -219,7 +219,7 @@ def _new_directory() -> tempfile.TemporaryDirectory[str]:
 
 @contextmanager
 def template_server() -> Iterator[PostgresServer]:
-    """Create a server that is never started. A copy of its files takes a tenth of the time of ``initdb``."""
+    """Create a server that is never started. Copying its files saves each further server an ``initdb``."""
     with _new_directory() as directory:
         yield PostgresServer(Path(directory))
 
