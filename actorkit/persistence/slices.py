@@ -1,7 +1,8 @@
 """Encodes, checks and decodes a large value in slices, between which the event loop runs other work.
 
-The bytes are ordinary MessagePack, so either side may also handle them in one piece. Mutable containers, structs,
-dataclasses and attrs classes are sliced, at any depth. Any other value, such as a Pydantic model, is one slice.
+The bytes are ordinary MessagePack, so either side may also handle them in one piece. A large value is taken apart if
+it is one of the collections or records that its declared type allows (``slice_types``). Any other value is one slice:
+a Pydantic model, a key of a dict, or a value that does not match its type, for which msgspec then reports the error.
 """
 
 # These are values of the user's types.
@@ -11,54 +12,40 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from datetime import date, datetime
-from enum import EnumMeta
-from functools import cache
 from itertools import islice
-from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from types import GenericAlias
+from typing import Any, Final, get_args
 
 import msgspec
-from msgspec import UnsetType
+from msgspec import inspect
 
 from actorkit._util.strain import end_slice
+from actorkit.persistence.slice_types import Collection, Record, cached_by_type, members_of, post_init_of
 from actorkit.serialization import plain, zones
 from actorkit.serialization.codec import decoder_for
 from actorkit.serialization.comparison import Comparison, Difference, not_a_field
-from actorkit.serialization.containers import CONTAINERS, class_of, elements_type, empty, fill
+from actorkit.serialization.containers import CONTAINERS, class_of, empty, fill
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.model_types import is_model
-from actorkit.serialization.values import NO_DEFAULT, fields_of, has_more_parts
+from actorkit.serialization.models import all_parts
+from actorkit.serialization.values import has_more_parts
 
 _SLICE_PARTS: Final = 2_000
 _SLICE_BYTES: Final = 200_000
 _SLICES_IN_A_TURN: Final = 3
+_LEVELS_MAX: Final = 64
+"""A part that is nested more deeply is one slice. Each level takes stack frames, and inspects its contents again."""
 _PYTHON_TIMES: Final = 10
 """Decoding takes about this many times as long if it runs Python code for each value."""
 _SKIPPED_TIMES: Final = 16
 """Finding the end of encoded values is about this many times as fast as decoding them."""
-_PLAIN_TYPES: Final = (str, int, float, bool, bytes, None, NoneType, datetime, date, UnsetType, Any, ...)
 _ARRAY_32: Final = b"\xdd"
 _MAP_32: Final = b"\xdf"
+_ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+"""The first bytes that an encoded array can have."""
+_MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 _PAIR: Final = b"\x92"
-_SLICED: Final[tuple[Any, ...]] = (dict, list, set, *CONTAINERS)
 _NIL: Final = b"\xc0"
-
-T = TypeVar("T")
-
-
-def _cached_by_type(function: Callable[[Any], T]) -> Callable[[Any], T]:
-    """Like ``functools.cache``, but also for an ``Annotated`` type whose metadata is not hashable."""
-    cached = cache(function)
-
-    def result(declared: Any) -> T:
-        try:
-            hash(declared)
-        except TypeError:
-            return function(declared)
-        return cached(declared)
-
-    return result
 
 
 class _First(msgspec.Struct, array_like=True):
@@ -72,34 +59,43 @@ async def encode_in_slices(value: Any, *, checks: bool) -> list[bytes]:
 
     With ``checks``, raises ``ValueError`` if it would be decoded as a different value.
     """
-    return await _Encoder(encoder_of(value.__class__), checks).encode(value, value.__class__, "")
+    return await _Encoder(value.__class__, checks).encode(value, value.__class__, "")
 
 
 class _Encoder:
-    def __init__(self, encode: Callable[[Any], bytes], checks: bool) -> None:
-        self._encode = encode
+    def __init__(self, whole: Any, checks: bool, levels: int = 0) -> None:
+        self._whole = whole
+        self._encode = encoder_of(whole)
         self._checks = checks
         self._comparison = Comparison()
+        self._levels = levels
 
     async def encode(self, value: Any, declared: Any, name: str) -> list[bytes]:
-        inner = _without_none(declared)
-        cls = value.__class__
-        is_container = cls in _SLICED and get_origin(inner) is cls
-        if not (is_container or (cls is inner and _fields(cls))) or not has_more_parts([value], _SLICE_PARTS):
+        member = next((each for each in members_of(declared) if each.accepts(value)), None)
+        if member is None or self._levels == _LEVELS_MAX or not has_more_parts([value], _SLICE_PARTS):
             return [await self._encode_slice(value, declared, name)]
         self._comparison.add(name, value)
-        if is_container:
-            return await self._encode_container(value, inner, name)
-        pieces = await self.encode_record(value, name)
-        if self._checks:
-            await self._check_record(value, name, pieces)
+        await end_slice()
+        self._levels += 1
+        if isinstance(member, Collection):
+            pieces = await self._encode_collection(value, member, name)
+        else:
+            pieces = await self.encode_record(value, member, name)
+            if self._checks:
+                await self._check_record(value, member, name, pieces)
+        self._levels -= 1
         return pieces
 
-    async def _check_record(self, value: Any, name: str, pieces: list[bytes]) -> None:
+    async def _check_record(self, value: Any, record: Record, name: str, pieces: list[bytes]) -> None:
         """Check that building a record from its fields gives the same fields, and the same other attributes."""
-        cls = value.__class__
-        again = _built(cls, {field: getattr(value, field) for field, _, _ in _fields(cls)})
-        if _post_init(cls) and await _Encoder(self._encode, False).encode_record(again, name) != pieces:
+        cls = record.cls
+        stored = record.values_of(value)
+        again = record.build(stored)
+        for key, default in record.values_of(again).items():
+            if key not in stored:
+                self._comparison.check(plain.path_of(f"{{}}.{record.fields[key][0]}", name), msgspec.UNSET, default)
+        unchecked = _Encoder(self._whole, False, self._levels)
+        if post_init_of(cls) and await unchecked.encode_record(again, record, name) != pieces:
             raise ValueError(
                 f"{name or 'the value'} is changed by its __post_init__ when it is read back. Set its fields where it "
                 "is created"
@@ -111,48 +107,43 @@ class _Encoder:
             except Difference:
                 raise not_a_field(path) from None
 
-    async def encode_record(self, value: Any, name: str) -> list[bytes]:
-        config = getattr(value, "__struct_config__", None)
-        is_array = config is not None and config.array_like
-        fields = [each for each in _fields(value.__class__) if is_array or getattr(value, each[0]) is not msgspec.UNSET]
-        count = len(fields)
-        pieces: list[bytes] = []
-        if config is not None and config.tag is not None:
-            count += 1
-            pieces += [b"" if is_array else self._encode(config.tag_field), self._encode(config.tag)]
-        for field, stored_name, declared in fields:
-            pieces.append(b"" if is_array else self._encode(stored_name))
-            pieces += await self.encode(getattr(value, field), declared, f"{name}.{field}" if name else field)
-        return [_header(_ARRAY_32 if is_array else _MAP_32, count), *pieces]
+    async def encode_record(self, value: Any, record: Record, name: str) -> list[bytes]:
+        entries: list[tuple[str | None, list[bytes]]] = []
+        if record.tag is not None:
+            entries.append((record.tag_field, [self._encode(record.tag)]))
+        for key, each in record.values_of(value).items():
+            field, declared = record.fields[key]
+            path = f"{name}[...]"
+            if record.cls not in plain.COLLECTIONS:
+                path = plain.path_of(f"{{}}.{field}", name)
+            entries.append((key, await self.encode(each, declared, path)))
+        pieces = [_header(len(entries), record.is_array)]
+        for stored_name, encoded in entries:
+            if not record.is_array:
+                pieces.append(self._encode(stored_name))
+            pieces += encoded
+        return pieces
 
-    async def _encode_container(self, value: Any, declared: Any, name: str) -> list[bytes]:
-        cls = value.__class__
-        is_dict = cls in plain.MAPPINGS
-        pieces = [_header(_MAP_32 if is_dict else _ARRAY_32, len(value))]
+    async def _encode_collection(self, value: Any, collection: Collection, name: str) -> list[bytes]:
+        cls = collection.cls
+        pieces = [_header(len(value), collection.is_array)]
         if cls is deque:
             pieces.insert(0, _PAIR + self._encode(value.maxlen))
-        if cls is defaultdict:
-            self._comparison.check(name, cls(value.default_factory), empty(declared))
-        if cls in CONTAINERS:
-            declared = elements_type(declared)
-        types = get_args(declared)
-        keys = iter(value)
-        values = iter(value.values() if is_dict else value)
-        for elements in _runs(values):
-            if len(elements) == 1 and has_more_parts(elements, _SLICE_PARTS):
-                if is_dict:
-                    pieces += await self.encode(next(keys), types[0], f"a key of {name}")
-                pieces += await self.encode(elements[0], types[-1], f"{name}[...]")
-            else:
-                part: Any
-                if is_dict:
-                    part = dict(zip(islice(keys, len(elements)), elements, strict=True))
-                elif isinstance(value, set):
-                    part = set(elements)
-                else:
-                    part = elements
-                data = await self._encode_slice(part, declared, name)
+        if cls is defaultdict and self._checks:
+            self._comparison.check(name, cls(value.default_factory), empty(collection.declared))
+        types = get_args(collection.run_type)
+        for run in _runs(value, class_of(collection.run_type)):
+            if len(run) > 1 or not collection.has_separable_elements or not has_more_parts([run], _SLICE_PARTS):
+                data = await self._encode_slice(run, collection.run_type, name)
                 pieces.append(bytes(_open(memoryview(data))[1]))
+            elif collection.is_array:
+                [element] = run
+                pieces += await self.encode(element, types[0], f"{name}[...]")
+            else:
+                [(key, element)] = run.items()
+                data = await self._encode_slice({key: None}, _keys_type(types[0]), name)
+                pieces.append(data[1 : -len(_NIL)])
+                pieces += await self.encode(element, types[1], f"{name}[...]")
         return pieces
 
     async def _encode_slice(self, value: Any, declared: Any, name: str) -> bytes:
@@ -162,7 +153,7 @@ class _Encoder:
         except Exception as error:
             raise unencodable(value, name, self._encode, error) from error
         if self._checks:
-            self._comparison.check(name, value, decoder_of(declared)(data))
+            self._comparison.check(name, value, _decoder_within(self._whole, declared)(data))
         await end_slice()
         return data
 
@@ -180,62 +171,81 @@ def unencodable(value: Any, name: str, encode: Callable[[Any], bytes], error: Ex
     return ValueError(f"it cannot be encoded: {why}")
 
 
-def _runs(elements: Iterator[Any]) -> Iterator[list[Any]]:
-    """Yield the elements in runs that are small enough for one slice, or have only one element."""
-    while run := list(islice(elements, _SLICE_PARTS // 2)):
-        pending = [run]
+def _runs(collection: Any, cls: Any) -> Iterator[Any]:
+    """Yield the elements in runs of the class ``cls`` that are small enough for one slice, or have only one element."""
+    elements = iter(collection)
+    if cls is dict:
+        elements = iter(collection.items())
+    while some := list(islice(elements, _SLICE_PARTS // 2)):
+        pending = [some]
         while pending:
-            run = pending.pop()
-            if len(run) > 1 and has_more_parts(run, _SLICE_PARTS):
-                pending += [run[len(run) // 2 :], run[: len(run) // 2]]
+            some = pending.pop()
+            run = cls(some)
+            if len(some) > 1 and has_more_parts([run], _SLICE_PARTS):
+                pending += [some[len(some) // 2 :], some[: len(some) // 2]]
             else:
                 yield run
 
 
 async def decode_in_slices(data: bytes | memoryview, declared: Any) -> Any:
     """Decode a value, with the result and the exceptions of ``msgspec.msgpack.decode``."""
-    return await _Decoder().decode(data, declared)
+    return await _Decoder(declared).decode(memoryview(data), declared)
 
 
 class _Decoder:
     """Decodes one value. A turn of a busy loop is long and the entity's calls wait, so cheap steps share a turn."""
 
-    def __init__(self) -> None:
+    def __init__(self, whole: Any) -> None:
+        self._whole = whole
+        self._levels = 0
         self._spent_bytes = 0
         """The work in this turn of the loop, as the number of bytes that msgspec decodes in the same time."""
 
-    async def decode(self, data: bytes | memoryview, declared: Any) -> Any:
-        inner = _without_none(declared)
-        cls: Any = get_origin(inner) or inner
-        if len(data) <= _SLICE_BYTES or not ((cls in _SLICED and get_args(inner)) or _fields(inner)):
+    async def decode(self, data: memoryview, declared: Any) -> Any:
+        if len(data) <= _SLICE_BYTES or self._levels == _LEVELS_MAX or data[0] not in _ARRAYS | _MAPS:
             return await self._decode_slice(data, declared)
-        if cls not in _SLICED:
-            return await self._decode_record(data, cls)
+        self._levels += 1
+        value = await self._decode_large(data, declared)
+        self._levels -= 1
+        return value
+
+    async def _decode_large(self, data: memoryview, declared: Any) -> Any:
+        members = [each for each in members_of(declared) if each.is_array == (data[0] in _ARRAYS)]
+        for each in members:
+            if isinstance(each, Collection) and _open(data)[0] in each.lengths:
+                return await self._decode_collection(data, each)
+        records = [each for each in members if isinstance(each, Record)]
+        if records:
+            await self._spend(len(data) // _SKIPPED_TIMES)
+            found = _split_record(data, records)
+            if found is not None:
+                return await self._decode_record(*found)
+        return await self._decode_slice(data, declared)
+
+    async def _decode_collection(self, data: memoryview, collection: Collection) -> Any:
+        cls = collection.cls
         maxlen = None
         if cls is deque:
-            maxlen, data = decoder_of(tuple[int | None, msgspec.Raw])(data)
-        result = empty(inner, maxlen)
+            maxlen, elements = decoder_of(tuple[int | None, msgspec.Raw])(data)
+            data = memoryview(elements)
         if cls in CONTAINERS:
-            inner = elements_type(inner)
-            cls = class_of(inner)
-        types = get_args(inner)
-        count, body = _open(memoryview(data))
-        if cls is dict:
-            kind = _MAP_32
-            width = 2
+            result = empty(collection.declared, maxlen)
         else:
-            kind = _ARRAY_32
-            width = 1
-        async for length, run in self._runs(count, body, width):
-            if length > 1 or len(run) <= _SLICE_BYTES or cls is set:
-                fill(result, await self._decode_slice(_header(kind, length) + run, inner))
-            elif cls is dict:
-                end = _end_of(1, 2, run)
-                # Only as a key is an array of no declared type decoded as a tuple.
-                [key] = decoder_of(GenericAlias(dict, (types[0], None)))(_header(_MAP_32, 1) + run[:end] + _NIL)
-                result[key] = await self.decode(run[end:], types[1])
-            else:
+            result = empty(collection.run_type)
+        types = get_args(collection.run_type)
+        count, body = _open(data)
+        # An element of a dict is two values, and ``dict[...]`` has two arguments.
+        async for length, run in self._runs(count, body, len(types)):
+            if length > 1 or len(run) <= _SLICE_BYTES or not collection.has_separable_elements:
+                fill(result, await self._decode_slice(_header(length, collection.is_array) + run, collection.run_type))
+            elif collection.is_array:
                 fill(result, [await self.decode(run, types[0])])
+            else:
+                end = _end_of(1, 2, run)
+                [key] = await self._decode_slice(_header(1, is_array=False) + run[:end] + _NIL, _keys_type(types[0]))
+                result[key] = await self.decode(run[end:], types[1])
+        if cls in (tuple, frozenset):
+            return cls(result)
         return result
 
     async def _decode_slice(self, data: bytes | memoryview, declared: Any) -> Any:
@@ -243,24 +253,12 @@ class _Decoder:
             await self._spend(len(data))
         else:
             await self._spend(len(data) * _PYTHON_TIMES)
-        return decoder_of(declared)(data)
+        return _decoder_within(self._whole, declared)(data)
 
-    async def _decode_record(self, data: bytes | memoryview, cls: Any) -> Any:
-        await self._spend(len(data) // _SKIPPED_TIMES)
-        config = getattr(cls, "__struct_config__", None)
-        fields = _fields(cls)
-        if config is not None and config.array_like:
-            values = decoder_of(list[msgspec.Raw])(data)[config.tag is not None :]
-            stored = {name: each for (_, name, _), each in zip(fields, values, strict=False)}
-        else:
-            stored = decoder_of(dict[str, msgspec.Raw])(data)
-        given = {
-            field: await self.decode(memoryview(stored[name]), declared)
-            for field, name, declared in fields
-            if name in stored
-        }
+    async def _decode_record(self, record: Record, stored: dict[str, msgspec.Raw]) -> Any:
+        values = {key: await self.decode(memoryview(each), record.fields[key][1]) for key, each in stored.items()}
         try:
-            return _built(cls, given)
+            return record.build(values)
         except (TypeError, ValueError) as error:
             raise msgspec.ValidationError(str(error)) from error
 
@@ -285,37 +283,58 @@ class _Decoder:
         self._spent_bytes += cost_bytes
 
 
-@_cached_by_type
+def _split_record(data: memoryview, records: list[Record]) -> tuple[Record, dict[str, msgspec.Raw]] | None:
+    """Return the member of a union that is encoded in ``data``, and its encoded fields. Return None if none matches."""
+    # The structs of one union agree in ``array_like`` and ``tag_field``.
+    first = records[0]
+    tag = None
+    values: Any
+    if first.is_array:
+        values = decoder_of(list[msgspec.Raw])(data)
+        if first.tag is not None:
+            tag = values.pop(0)
+    else:
+        values = decoder_of(dict[str, msgspec.Raw])(data)
+        tag = values.pop(first.tag_field, None)
+    if tag is not None:
+        tag = msgspec.msgpack.decode(tag)
+    for record in records:
+        if record.tag == tag and len(values) <= len(record.fields):
+            if record.is_array:
+                values = dict(zip(record.fields, values, strict=False))
+            if record.has_fields(values):
+                return record, values
+    return None
+
+
+def _keys_type(declared: Any) -> Any:
+    """Return the type with which a key is decoded alone. Only within a dict is an array of no declared type a tuple."""
+    return GenericAlias(dict, (declared, None))
+
+
+@cached_by_type
 def _is_decoded_in_c(declared: Any) -> bool:
     """Return False if decoding this type may run Python code, as for a Pydantic model or a ``__post_init__``."""
-    pending = [declared]
-    seen: set[int] = set()
-    while pending:
-        each = pending.pop()
-        origin = get_origin(each)
-        if origin is Annotated:
-            pending.append(get_args(each)[0])
-        elif origin in (dict, list, set, frozenset, tuple, Union, UnionType):
-            pending += get_args(each)
-        elif origin is Literal or each in _PLAIN_TYPES or id(each) in seen or isinstance(each, EnumMeta):
-            continue
-        elif _fields(each) and not _post_init(each):
-            seen.add(id(each))
-            pending += [field_type for _, _, field_type in _fields(each)]
-        else:
+    for part in all_parts(declared):
+        cls = class_of(getattr(part, "cls", None))
+        if isinstance(part, inspect.CustomType | inspect.DecimalType | inspect.UUIDType):
+            return False
+        if is_model(cls) or post_init_of(cls):
             return False
     return True
 
 
 def _end_of(first: int, count: int, body: memoryview) -> int:
     """Return the size of the ``first`` of ``count`` encoded values. Read as a nested array, they create no objects."""
-    header = _header(_ARRAY_32, first)
-    nested = _header(_ARRAY_32, 1 + count - first) + header + body
+    header = _header(first, is_array=True)
+    nested = _header(1 + count - first, is_array=True) + header + body
     return len(decoder_of(_First)(nested).element) - len(header)
 
 
-def _header(kind: bytes, count: int) -> bytes:
-    return kind + count.to_bytes(4)
+def _header(count: int, is_array: bool) -> bytes:
+    if is_array:
+        return _ARRAY_32 + count.to_bytes(4)
+    return _MAP_32 + count.to_bytes(4)
 
 
 def _open(data: memoryview) -> tuple[int, memoryview]:
@@ -326,52 +345,13 @@ def _open(data: memoryview) -> tuple[int, memoryview]:
     return int.from_bytes(data[1:end]), data[end:]
 
 
-@_cached_by_type
+@cached_by_type
 def decoder_of(declared: Any) -> Callable[[Any], Any]:
     """Return the function that decodes a value of this type in one piece."""
     return decoder_for(declared)
 
 
-def _without_none(declared: Any) -> Any:
-    if get_origin(declared) is Annotated:
-        return _without_none(get_args(declared)[0])
-    members = get_args(declared) if get_origin(declared) in (Union, UnionType) else ()
-    others = [each for each in members if each is not NoneType]
-    return _without_none(others[0]) if len(others) == 1 else declared
-
-
-@_cached_by_type
-def _fields(cls: Any) -> tuple[tuple[str, str, Any], ...]:
-    """Return the name, the stored name and the type of each field, if the class can be built from exactly these."""
-    if not isinstance(cls, type) or getattr(cls, "__parameters__", None):
-        return ()
-    if issubclass(cls, msgspec.Struct):
-        return tuple((each.name, each.encode_name, each.type) for each in msgspec.structs.fields(cls))
-    names = plain.field_names(cast("Any", cls))
-    if names is None or is_model(cls) or issubclass(cls, tuple):
-        return ()
-    if any(getattr(base, "__parameters__", None) for base in cls.__mro__):
-        # The hints of inherited fields would still have their type variables.
-        return ()
-    hints = get_type_hints(cls, include_extras=True)
-    return tuple((name, name, hints.get(name, Any)) for name in names)
-
-
-def _post_init(cls: Any) -> Any:
-    return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
-
-
-def _built(cls: Any, fields: dict[str, Any]) -> Any:
-    """Create a record as msgspec does, which does not call the ``__init__`` of a dataclass or an attrs class."""
-    if hasattr(cls, "__struct_fields__"):
-        return cls(**fields)
-    record = cls.__new__(cls)
-    for name, default in fields_of(cls):
-        if name not in fields:
-            fields[name] = default()
-        if fields[name] is NO_DEFAULT:
-            raise TypeError(f"Object missing required field `{name}`")
-        object.__setattr__(record, name, fields[name])
-    if _post_init(cls):
-        _post_init(cls)(record)
-    return record
+@cached_by_type
+def _decoder_within(whole: Any, declared: Any) -> Callable[[Any], Any]:
+    """Return the decoder for a part of a value. The whole type decides whether time zones are read, also in ``Any``."""
+    return decoder_for(declared, all_parts(whole))

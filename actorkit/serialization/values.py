@@ -47,6 +47,11 @@ _SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
+_NUMBERS: Final = (inspect.IntType, inspect.FloatType, inspect.BoolType)
+_TEXTS: Final = (str, bytes, bytearray)
+_COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque)
+_PART_BYTES: Final = 1_000
+"""Text of this length takes about as long to encode and to check as one small value."""
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
 _INT_MAX: Final = 1 << 63
 _SHOWN_CHARS: Final = 100
@@ -207,30 +212,51 @@ def _remedy(original: type[Any], decoded: type[Any]) -> str:
 
 
 def has_more_parts(values: Sequence[Any], limit: int) -> bool:
-    """Return whether ``values`` and the values nested in them are more than ``limit``. Visits no more than that."""
+    """Return whether ``values`` and the values nested in them are more than ``limit``. Visits no more than that.
+
+    A long text counts as several values. An item of a dict counts as one.
+    """
     pending = [values]
     limit -= len(values)
     while pending and limit >= 0:
         for cls, some in _by_class(pending.pop()):
-            is_collection = issubclass(cls, dict | list | tuple | set | frozenset | deque)
-            limit -= sum(map(len, some)) if is_collection else len(some) * len(_deep_fields(cls))
+            if issubclass(cls, _TEXTS):
+                limit -= sum(map(len, some)) // _PART_BYTES
+            elif issubclass(cls, _COLLECTIONS):
+                limit -= sum(map(len, some))
+            else:
+                limit -= len(some) * len(_deep_fields(cls))
             if limit >= 0:
                 pending += _inside(cls, some)
     return limit < 0
 
 
-def _by_class(values: Sequence[Any]) -> list[tuple[Any, list[Any]]]:
+def _by_class(values: Sequence[Any]) -> list[tuple[Any, Sequence[Any]]]:
     classes: set[Any] = {*map(type, values)}
-    return [(cls, [each for each in values if type(each) is cls]) for cls in classes - _ATOMS]
+    if len(classes) == 1:
+        return [(classes.pop(), values)]
+    return [(cls, [each for each in values if type(each) is cls]) for cls in classes]
 
 
 def _inside(cls: Any, values: Sequence[Any]) -> list[Sequence[Any]]:
-    """Return the values directly inside instances of a class, as far as they may contain further values."""
+    """Return the values directly inside instances of a class, as far as they can be large."""
     if issubclass(cls, dict):
-        return [[*chain.from_iterable(each.values() for each in values)]]
-    if issubclass(cls, list | tuple | deque):
+        return [[*chain.from_iterable(values)], [*chain.from_iterable(each.values() for each in values)]]
+    if issubclass(cls, _COLLECTIONS):
         return [[*chain.from_iterable(values)]]
-    return [[*map(attrgetter(each), values)] for each in _deep_fields(cls)]
+    return [[*map(attrgetter(each), values)] for each in _unbounded_fields(cls)]
+
+
+@cache
+def _unbounded_fields(cls: Any) -> tuple[str, ...]:
+    """Return the stored attributes of a record class that can hold something other than a number."""
+    names: list[str] = []
+    if fields_of(cls):
+        info: Any = info_of(cls)
+        names += [field.name for field in info.fields if not isinstance(field.type, _NUMBERS)]
+    if is_model(cls) and cls.model_config.get("extra") == "allow":
+        names.append("model_extra")
+    return tuple(names)
 
 
 # ----------------------------------------------------------------------------------------------------- canonical values

@@ -5,15 +5,17 @@ import tracemalloc
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import product
 
 import pytest
 
 from actorkit import CallError, Event, PersistentActor, Rejected, State, applies, command, field, query
+from actorkit.persistence import slices
 from actorkit.persistence.snapshots import restore_state
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes
+from tests.persistence.bulky_states import PLACES, holding
 
 pytestmark = pytest.mark.thorough
 
@@ -190,6 +192,37 @@ def test_a_large_snapshot_is_made_and_read_in_slices_that_do_not_grow(monkeypatc
     monkeypatch.setattr("actorkit.persistence.slices._SLICE_PARTS", 200)
     monkeypatch.setattr("actorkit.persistence.snapshots._LARGE_PARTS", 500)
     assert 0 < most_bookings_made_in_one_turn(10 * N) <= 2 * most_bookings_made_in_one_turn(N)
+
+
+def most_bytes_decoded_in_one_turn(place, size, monkeypatch):
+    """While a state with so many numbers is encoded and checked, and while it is decoded."""
+    declared, make = PLACES[place]
+    state = holding(declared, make(list(range(1_000, 1_000 + size))))
+    turns = [0]
+    decoder_within = slices._decoder_within
+
+    def decode(whole, part, data):
+        turns[-1] += len(data)
+        return decoder_within(whole, part)(data)
+
+    async def end_slice():
+        turns.append(0)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(slices, "_decoder_within", lambda whole, part: partial(decode, whole, part))
+        patched.setattr(slices, "end_slice", end_slice)
+        data = b"".join(asyncio.run(slices.encode_in_slices(state, checks=True)))
+        assert asyncio.run(slices.decode_in_slices(data, type(state))) == state
+    return max(turns)
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_the_slices_do_not_grow_wherever_the_bulk_lies(place, monkeypatch):
+    monkeypatch.setattr(slices, "_SLICE_BYTES", 200)
+    monkeypatch.setattr(slices, "_SLICE_PARTS", 100)
+    small = most_bytes_decoded_in_one_turn(place, 300, monkeypatch)
+    large = most_bytes_decoded_in_one_turn(place, 3_000, monkeypatch)
+    assert 0 < large <= 2 * small
 
 
 def test_a_large_snapshot_has_its_version_while_calls_go_on_and_is_read_in_one_piece_too():

@@ -2,22 +2,28 @@
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
 from unittest.mock import patch
+from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec import UNSET, Struct, UnsetType, field
+from msgspec import UNSET, Meta, Struct, UnsetType, field
 from pydantic import BaseModel
 
 from actorkit.persistence import slices
+from actorkit.persistence.snapshots import encode_state, is_large
+from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.models import loaded
 from actorkit.serialization.values import find_alteration
+from tests.persistence.bulky_states import PLACES, Closed, Draft, Ledger, Open, Pair, holding
 
 pytestmark = pytest.mark.thorough
 
@@ -47,10 +53,15 @@ class Whole(Struct):
     models: dict[str, Model] = {}
     times: dict[datetime, tuple[int, ...]] = {}
     anything: Any = None
+    phases: Sequence[Draft | Open[int] | Closed[int] | tuple[int, ...] | str] = []
+    pair: Pair[int] | Ledger[int] | None = None
+    groups: tuple[str, frozenset[frozenset[int]]] | None = None
 
 
 NUMBERS = st.lists(st.integers(-(2**40), 2**40), max_size=20)
 TIMES = st.integers(0, 10**6).map(lambda n: datetime.fromtimestamp(n, timezone(timedelta(hours=n % 3))))
+KEYS = NUMBERS.map(tuple)
+PHASES = st.builds(Draft) | st.builds(Open, NUMBERS.map(enumerate).map(dict)) | st.builds(Closed, NUMBERS)
 WHOLES = st.builds(
     Whole,
     st.dictionaries(st.integers(0, 99), st.builds(Packed, NUMBERS)),
@@ -58,7 +69,11 @@ WHOLES = st.builds(
     st.lists(st.builds(Plain, st.lists(NUMBERS, max_size=4)), max_size=4),
     st.dictionaries(st.text("ab"), st.builds(Model, numbers=NUMBERS), max_size=3),
     st.dictionaries(TIMES, NUMBERS.map(tuple), max_size=3),
-    NUMBERS,
+    st.recursive(NUMBERS, lambda inner: st.lists(inner) | st.dictionaries(st.text("ab") | KEYS, inner), max_leaves=4),
+    st.lists(PHASES | KEYS | st.text("ab"), max_size=4),
+    st.builds(Pair, st.text("ab"), NUMBERS)
+    | st.fixed_dictionaries({"title": st.just("a")}, optional={"rows": NUMBERS}),
+    st.tuples(st.text("ab"), st.frozensets(NUMBERS.map(frozenset), max_size=3)),
 )
 
 
@@ -80,6 +95,107 @@ def test_either_encoding_is_read_by_either_decoder(value):
         sliced = asyncio.run(slices.decode_in_slices(data, Whole))
         assert find_alteration(value, at_once) is None
         assert find_alteration(value, sliced) is None
+
+
+def assert_same_as_in_one_piece(state):
+    for data in (encoded(state), encode_state(state)):
+        assert find_difference(state, slices.decoder_of(type(state))(data)) is None
+        assert find_difference(state, asyncio.run(slices.decode_in_slices(data, type(state)))) is None
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_the_bulk_is_seen_and_kept_wherever_it_lies(place):
+    declared, make = PLACES[place]
+    assert is_large(holding(declared, make(list(range(6_000)))))
+    state = holding(declared, make(list(range(20))))
+    assert not is_large(state)
+    assert_same_as_in_one_piece(state)
+
+
+class Note(Struct):
+    text: str
+
+
+class Extensible(BaseModel, extra="allow"):
+    pass
+
+
+def test_bulk_in_a_text_a_key_or_a_model_is_seen():
+    numbers = list(range(6_000))
+    assert is_large([Note("x" * 100_000)] * 60)
+    assert is_large([b"x" * 100_000] * 60)
+    assert is_large({tuple(numbers): 1})
+    assert is_large(Model(numbers=numbers))
+    assert is_large(Extensible(numbers=numbers))
+
+
+def test_a_time_zone_in_an_untyped_part_is_read_as_in_one_piece():
+    noon = datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert_same_as_in_one_piece(holding(tuple[datetime, Any], (noon, [noon] * 20)))
+
+
+def test_deep_nesting_does_not_exhaust_the_stack():
+    nested = []
+    for _ in range(600):
+        nested = [nested]
+    assert_same_as_in_one_piece(holding(Any, nested))
+
+
+@attrs.define
+class Short:
+    numbers: list[int] = attrs.field(validator=attrs.validators.max_len(19))
+
+
+class Reopened(Open[int]):
+    pass
+
+
+class Defaulted(Struct):
+    numbers: list[int]
+    limit: int | UnsetType = 5
+
+
+def overfilled():
+    short = Short([])
+    short.numbers.extend(range(20))
+    return short
+
+
+MANY = list(range(20))
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        (Annotated[list[int], Meta(max_length=19)], MANY),
+        (Annotated[list[int], Meta(min_length=21)] | None, MANY),
+        (Draft | Open[int], Closed(MANY)),
+        (Draft | Open[int], Reopened(dict(enumerate(MANY)))),
+        (Draft | Closed[int], Closed([*MANY, "text"])),
+        (tuple[list[int], int], (MANY, 1, 2)),
+        (Pair[int], ("a", MANY)),
+        (Ledger[int], {"rows": MANY}),
+        (Ledger[int], {"title": "a", "rows": MANY, "other": 1}),
+        (Sequence[int], tuple(MANY)),
+        (Any, [*MANY, (1, 2)]),
+        (Any, {"a": MANY, "b": MANY}),
+        (Short, overfilled()),
+        (Defaulted, Defaulted(MANY, UNSET)),
+    ],
+)
+def test_what_fails_in_one_piece_fails_in_slices(declared, value):
+    state = holding(declared, value)
+    with pytest.raises((ValueError, msgspec.ValidationError)):
+        encoded(state)
+    data = encode_state(state)
+    try:
+        at_once = slices.decoder_of(type(state))(data)
+    except msgspec.ValidationError:
+        with pytest.raises(msgspec.ValidationError):
+            asyncio.run(slices.decode_in_slices(data, type(state)))
+    else:
+        assert find_difference(state, at_once) is not None
+        assert find_difference(at_once, asyncio.run(slices.decode_in_slices(data, type(state)))) is None
 
 
 def test_an_object_in_two_slices_is_found():

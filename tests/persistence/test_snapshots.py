@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, State, applies, command, field, query
 from actorkit.serialization.comparison import find_difference
 from tests.persistence.kit import Nodes, ScriptedJournal
-from tests.support.waiting import spin_until
+from tests.support.waiting import spin_until, until
 
 
 class Counted(Event, name="tests.word-counted"):
@@ -244,6 +244,7 @@ async def test_whatever_goes_wrong_with_a_snapshot_costs_no_command(nodes: Nodes
         system = await nodes.start(snapshot_every_events=1)
         for _ in range(3):
             assert await system.get(Holder, "a").hold(word) == held
+        await until(lambda: system.snapshots.is_idle)
     assert system.counters.recoveries == 1
     assert len(said(lines, "entity.no_snapshot")) == 1
 

@@ -1,0 +1,90 @@
+"""The places where the bulk of a state can lie, for the tests of slices."""
+
+import sys
+import typing
+from collections import deque
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+
+from msgspec import Meta, Struct, defstruct
+
+T = TypeVar("T")
+
+
+class Draft(Struct, tag=True):
+    pass
+
+
+class Open(Struct, Generic[T], tag=True):
+    by_id: dict[int, T]
+
+
+class Closed(Struct, Generic[T], tag=True):
+    rows: list[T]
+
+
+class Nothing(Struct, tag=0, array_like=True):
+    pass
+
+
+class Row(Struct, tag=1, array_like=True):
+    cells: list[int]
+
+
+class Pair(NamedTuple, Generic[T]):
+    title: str
+    rows: list[T]
+
+
+class Ledger(TypedDict, Generic[T]):
+    title: str
+    rows: NotRequired[list[T]]
+
+
+@dataclass
+class Box(Generic[T]):
+    content: Final[T]
+
+
+@dataclass
+class SetBox(Box[set[int]]):
+    pass
+
+
+Numbers = NewType("Numbers", list[int])
+
+PLACES = {
+    "tagged union": (Draft | Open[int] | Closed[int], lambda bulk: Open(dict.fromkeys(bulk, 1))),
+    "tagged union of arrays": (Nothing | Row, Row),
+    "list in a union": (list[int] | dict[int, int] | str, list),
+    "dict in a union": (list[int] | dict[int, int] | str, lambda bulk: dict.fromkeys(bulk, 1)),
+    "union in a dict": (dict[str, Draft | Closed[int]], lambda bulk: {"a": Draft(), "b": Closed(bulk)}),
+    "tuple": (tuple[int, ...], tuple),
+    "fixed tuple": (tuple[str, set[int]], lambda bulk: ("a", set(bulk))),
+    "frozenset": (frozenset[int], frozenset),
+    "member of a set": (set[frozenset[int]], lambda bulk: {frozenset(bulk)}),
+    "named tuple": (Pair[int], lambda bulk: Pair("a", bulk)),
+    "typed dict": (Ledger[int], lambda bulk: {"rows": bulk, "title": "a"}),
+    "generic dataclass": (Box[tuple[int, ...]], lambda bulk: Box(tuple(bulk))),
+    "generic base": (SetBox, lambda bulk: SetBox(set(bulk))),
+    "type variable": (Box, Box),
+    "any": (Any, lambda bulk: {"a": [bulk]}),
+    "bare dict": (dict, lambda bulk: {(1, 2): bulk}),
+    "bare list": (list, list),
+    "bare tuple": (tuple, tuple),
+    "bare deque": (deque, deque),
+    "sequence": (Sequence[int], list),
+    "mapping": (Mapping[str, Set[int]], lambda bulk: {"a": set(bulk)}),
+    "new type": (Numbers, list),
+    "annotated": (Annotated[list[int], Meta(min_length=20), []] | None, list),
+}
+"""A declared type, and the function that puts a list of numbers into a value of that type."""
+if sys.version_info >= (3, 12):
+    Several = typing.TypeAliasType("Several", frozenset[T] | None, type_params=(T,))
+    PLACES["alias"] = (Several[int], frozenset)
+
+
+def holding(declared, value):
+    """Return a state whose one field has this type and this value."""
+    return defstruct("Holding", [("held", declared)])(value)
