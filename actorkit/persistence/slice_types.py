@@ -21,8 +21,9 @@ from msgspec import inspect
 
 from actorkit.serialization import plain
 from actorkit.serialization.containers import CONTAINERS, class_of, elements_type
-from actorkit.serialization.metadata import _field_types, _substituted  # pyright: ignore[reportPrivateUsage]
-from actorkit.serialization.models import all_parts, type_info
+from actorkit.serialization.metadata import field_types, substituted
+from actorkit.serialization.model_types import Choice, is_model
+from actorkit.serialization.models import CLASS_KEY, KEYS_BESIDE_FIELDS, all_parts, layout_of, type_info
 from actorkit.serialization.values import fields_of
 
 _ANY_LENGTH: Final = range(sys.maxsize)
@@ -116,6 +117,8 @@ class Record:
         if issubclass(cls, tuple):
             return tuple.__new__(cls, given.values())
         record = cls.__new__(cls)
+        if hasattr(cls, "__attrs_pre_init__"):
+            record.__attrs_pre_init__()
         for name, default in fields_of(cls):
             if name not in given:
                 given[name] = default()
@@ -128,15 +131,30 @@ class Record:
         return record
 
 
+class Model(Record):
+    """A Pydantic model. A stored value that is not a plain field of its ``Layout`` has the type ``Any``."""
+
+    def accepts(self, value: Any) -> bool:
+        return value.__class__ is self.cls
+
+    def values_of(self, record: Any) -> dict[str, Any]:
+        return layout_of(self.cls).dump(record)
+
+    def build(self, stored: dict[str, Any]) -> Any:
+        return layout_of(self.cls).load(stored, strict=True, is_converted=True)
+
+
 def post_init_of(cls: Any) -> Any:
     return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
 
 
 @cached_by_type
 def members_of(declared: Any) -> tuple[Collection | Record, ...]:
-    """Return the collections and records that a value of this type can be. A Pydantic model is neither."""
+    """Return the collections and records that a value of this type can be."""
     members = [*_unwrapped(declared, _ANY_LENGTH)]
     if any(each is Any for each, _ in members):
+        if any(is_model(class_of(each)) for each, _ in members):
+            return ()
         members = [(dict, _ANY_LENGTH), (list, _ANY_LENGTH)]
     described = [_described(each, lengths) for each, lengths in members]
     return tuple(each for each in described if each is not None)
@@ -158,11 +176,15 @@ def _unwrapped(declared: Any, lengths: range) -> Iterator[tuple[Any, range]]:
         yield from _unwrapped(given[0], lengths)
     elif isinstance(declared, TypeVar):
         yield from _unwrapped(declared.__bound__ or Any, lengths)
+    elif isinstance(origin, type) and issubclass(origin, Choice):
+        for each in (*origin.models.values(), origin.others):
+            if each is not msgspec.NODEFAULT:
+                yield from _unwrapped(each, lengths)
     elif hasattr(origin, "__supertype__"):  # a ``NewType``
         yield from _unwrapped(origin.__supertype__, lengths)
     elif hasattr(origin, "__value__"):  # an alias made by ``type``
         scope = dict(zip(origin.__type_params__, given, strict=False))
-        yield from _unwrapped(_substituted(origin.__value__, scope), lengths)
+        yield from _unwrapped(substituted(origin.__value__, scope), lengths)
     else:
         yield declared, lengths
 
@@ -172,6 +194,10 @@ def _described(declared: Any, lengths: range) -> Collection | Record | None:
     given = get_args(declared)
     if cls in CONTAINERS:
         return Collection(cls, declared, elements_type(declared), lengths)
+    if is_model(cls):
+        layout = layout_of(cls)
+        fields = {key: (key, layout.plain_types.get(key, Any)) for key in (*cls.model_fields, *KEYS_BESIDE_FIELDS)}
+        return Model(cls, fields, frozenset(), is_array=False, tag_field=CLASS_KEY, tag=layout.tag)
     info = type_info(declared)
     if type(info) in _CLASSES:
         cls = _CLASSES[type(info)]
@@ -188,7 +214,7 @@ def _described(declared: Any, lengths: range) -> Collection | Record | None:
         info, inspect.StructType | inspect.DataclassType | inspect.NamedTupleType | inspect.TypedDictType
     ):
         return None
-    hints = _field_types(cls, given)
+    hints = field_types(cls, given)
     fields = {each.encode_name: (each.name, _unqualified(hints[each.name])) for each in info.fields}
     if isinstance(info, inspect.NamedTupleType):
         return Record(cls, fields, frozenset(fields), is_array=True)

@@ -2,7 +2,11 @@
 
 The bytes are ordinary MessagePack, so either side may also handle them in one piece. A large value is taken apart if
 it is one of the collections or records that its declared type allows (``slice_types``). Any other value is one slice:
-a Pydantic model, a key of a dict, or a value that does not match its type, for which msgspec then reports the error.
+a key of a dict, a field that a Pydantic model does not store by its plain type, or a value that does not match its
+type, for which msgspec then reports the error.
+
+In one piece, a Pydantic model or a union with one is decoded without a type, and then converted. That accepts fewer
+values than decoding with the type does, so the slices within such a value are converted too.
 """
 
 # These are values of the user's types.
@@ -10,6 +14,7 @@ a Pydantic model, a key of a dict, or a value that does not match its type, for 
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import islice
@@ -20,14 +25,14 @@ import msgspec
 from msgspec import inspect
 
 from actorkit._util.strain import end_slice
-from actorkit.persistence.slice_types import Collection, Record, cached_by_type, members_of, post_init_of
+from actorkit.persistence.slice_types import Collection, Model, Record, cached_by_type, members_of, post_init_of
 from actorkit.serialization import plain, zones
 from actorkit.serialization.codec import decoder_for
 from actorkit.serialization.comparison import Comparison, Difference, not_a_field
 from actorkit.serialization.containers import CONTAINERS, class_of, empty, fill
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.model_types import is_model
-from actorkit.serialization.models import all_parts
+from actorkit.serialization.models import CLASS_KEY, all_parts, layout_of, loaded
 from actorkit.serialization.values import has_more_parts
 
 _SLICE_PARTS: Final = 2_000
@@ -46,6 +51,7 @@ _ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 _PAIR: Final = b"\x92"
 _NIL: Final = b"\xc0"
+_ZONED: Final = re.compile(rb":\d\d\.\d{6}" + zones.MARK_BYTES)
 
 
 class _First(msgspec.Struct, array_like=True):
@@ -59,7 +65,10 @@ async def encode_in_slices(value: Any, *, checks: bool) -> list[bytes]:
 
     With ``checks``, raises ``ValueError`` if it would be decoded as a different value.
     """
-    return await _Encoder(value.__class__, checks).encode(value, value.__class__, "")
+    encoder = _Encoder(value.__class__, checks)
+    pieces = await encoder.encode(value, value.__class__, "")
+    await encoder.check_zones()
+    return pieces
 
 
 class _Encoder:
@@ -69,38 +78,105 @@ class _Encoder:
         self._checks = checks
         self._comparison = Comparison()
         self._levels = levels
+        self._converts = False
+        self._has_zones = False
+        self._decoded: list[tuple[str, Any, Any, bytes]] = []
+        """The name, the value, the type and the bytes of each slice that was checked without a conversion."""
 
     async def encode(self, value: Any, declared: Any, name: str) -> list[bytes]:
         member = next((each for each in members_of(declared) if each.accepts(value)), None)
+        has_models = _has_models(declared)
+        if has_models and isinstance(value, dict) and CLASS_KEY in value:
+            # This dict would be read as a model.
+            member = None
         if member is None or self._levels == _LEVELS_MAX or not has_more_parts([value], _SLICE_PARTS):
             return [await self._encode_slice(value, declared, name)]
         self._comparison.add(name, value)
         await end_slice()
         self._levels += 1
+        converted_before = self._converts
+        self._converts |= has_models
         if isinstance(member, Collection):
             pieces = await self._encode_collection(value, member, name)
+        elif isinstance(member, Model):
+            pieces = await self.encode_model(value, member, name)
         else:
             pieces = await self.encode_record(value, member, name)
             if self._checks:
                 await self._check_record(value, member, name, pieces)
+        self._converts = converted_before
         self._levels -= 1
         return pieces
+
+    async def check_zones(self) -> None:
+        """If a time zone was stored, check that all slices can be converted.
+
+        A reader may decode any slices together. It finds their zones only by a conversion, and drops the zones if that
+        fails, as it does for a tuple in a ``set[Any]``.
+        """
+        if not self._has_zones:
+            return
+        for name, value, declared, data in self._decoded:
+            try:
+                Comparison().check(name, value, _converter_within(self._whole, declared)(data))
+            except (msgspec.ValidationError, TypeError) as error:
+                raise ValueError(f"{name} cannot be stored beside a datetime with a time zone: {error}") from error
+            except msgspec.DecodeError:
+                # A dict has records as keys. A reader that meets it beside a zone fails, and so drops nothing.
+                pass
+            await end_slice()
+
+    async def encode_model(self, value: Any, model: Model, name: str) -> list[bytes]:
+        plain_types = layout_of(model.cls).plain_types
+        try:
+            stored = model.values_of(value)
+            others = {key: self._encode(each) for key, each in stored.items() if key not in plain_types}
+        except Exception as error:
+            raise unencodable(value, name, self._encode, error) from error
+        pieces = [_header(len(stored), is_array=False)]
+        for key, each in stored.items():
+            pieces.append(self._encode(key))
+            if key in others:
+                pieces.append(others[key])
+            else:
+                pieces += await self.encode(each, plain_types[key], f"{name}.{key}")
+        if self._checks:
+            for key, data in others.items():
+                self._has_zones |= _has_zone(data)
+                stored[key] = _decoder_within(self._whole, Any)(data)
+            await self._check_model(value, model.build(stored), model, name, pieces)
+        return pieces
+
+    async def _check_model(self, value: Any, again: Any, model: Model, name: str, pieces: list[bytes]) -> None:
+        """Compare a model with one that has the same objects in its plain fields, and was otherwise read back."""
+        layout = layout_of(model.cls)
+        self._check_other_attributes(value, again, name)
+        for field in (*model.cls.model_fields, "model_fields_set", "model_extra"):
+            comparison = self._comparison
+            if field in layout.plain_types or field == "model_fields_set":
+                comparison = Comparison()
+            comparison.check(f"{name}.{field}", getattr(value, field), getattr(again, field))
+        unchecked = _Encoder(self._whole, False, self._levels)
+        # A change in place shows in ``value`` too. The sets that were read back for ``again`` may have another order.
+        if layout.has_post_init and await unchecked.encode_model(value, model, name) != pieces:
+            raise _changed_by("model_post_init", name)
 
     async def _check_record(self, value: Any, record: Record, name: str, pieces: list[bytes]) -> None:
         """Check that building a record from its fields gives the same fields, and the same other attributes."""
         cls = record.cls
         stored = record.values_of(value)
         again = record.build(stored)
-        for key, default in record.values_of(again).items():
-            if key not in stored:
-                self._comparison.check(plain.path_of(f"{{}}.{record.fields[key][0]}", name), msgspec.UNSET, default)
         unchecked = _Encoder(self._whole, False, self._levels)
         if post_init_of(cls) and await unchecked.encode_record(again, record, name) != pieces:
-            raise ValueError(
-                f"{name or 'the value'} is changed by its __post_init__ when it is read back. Set its fields where it "
-                "is created"
-            )
-        for attribute, (original, copy) in plain.other_attributes(cls, [value, again]).items():
+            raise _changed_by("__post_init__", name)
+        # Equal bytes do not show that a list has become a tuple.
+        for key, copy in record.values_of(again).items():
+            path = plain.path_of(f"{{}}.{record.fields[key][0]}", name)
+            Comparison().check(path, stored.get(key, msgspec.UNSET), copy)
+        self._check_other_attributes(value, again, name)
+
+    def _check_other_attributes(self, value: Any, again: Any, name: str) -> None:
+        for attribute, (original, copy) in plain.other_attributes(value.__class__, [value, again]).items():
             path = plain.path_of(f"{{}}.{attribute}", name)
             try:
                 self._comparison.check(path, original, copy)
@@ -153,9 +229,29 @@ class _Encoder:
         except Exception as error:
             raise unencodable(value, name, self._encode, error) from error
         if self._checks:
-            self._comparison.check(name, value, _decoder_within(self._whole, declared)(data))
+            self._has_zones |= _has_zone(data)
+            if self._converts:
+                copy = _converter_within(self._whole, declared)(data)
+            else:
+                copy = _decoder_within(self._whole, declared)(data)
+                self._decoded.append((name, value, declared, data))
+            self._comparison.check(name, value, copy)
         await end_slice()
         return data
+
+
+def _has_zone(data: bytes) -> bool:
+    return zones.MARK_BYTES in data and _ZONED.search(data) is not None
+
+
+def _has_models(declared: Any) -> bool:
+    return any(isinstance(each, Model) for each in members_of(declared))
+
+
+def _changed_by(method: str, name: str) -> ValueError:
+    return ValueError(
+        f"{name or 'the value'} is changed by its {method} when it is read back. Set its fields where it is created"
+    )
 
 
 def unencodable(value: Any, name: str, encode: Callable[[Any], bytes], error: Exception) -> ValueError:
@@ -198,6 +294,7 @@ class _Decoder:
     def __init__(self, whole: Any) -> None:
         self._whole = whole
         self._levels = 0
+        self._converts = False
         self._spent_bytes = 0
         """The work in this turn of the loop, as the number of bytes that msgspec decodes in the same time."""
 
@@ -205,12 +302,19 @@ class _Decoder:
         if len(data) <= _SLICE_BYTES or self._levels == _LEVELS_MAX or data[0] not in _ARRAYS | _MAPS:
             return await self._decode_slice(data, declared)
         self._levels += 1
+        converted_before = self._converts
+        self._converts |= _has_models(declared)
         value = await self._decode_large(data, declared)
+        self._converts = converted_before
         self._levels -= 1
         return value
 
     async def _decode_large(self, data: memoryview, declared: Any) -> Any:
         members = [each for each in members_of(declared) if each.is_array == (data[0] in _ARRAYS)]
+        models = [each for each in members if isinstance(each, Model)]
+        if models:
+            # Only a search of all keys tells another map from a model, so that map is one slice.
+            members = [*models]
         for each in members:
             if isinstance(each, Collection) and _open(data)[0] in each.lengths:
                 return await self._decode_collection(data, each)
@@ -249,6 +353,9 @@ class _Decoder:
         return result
 
     async def _decode_slice(self, data: bytes | memoryview, declared: Any) -> Any:
+        if self._converts:
+            await self._spend(len(data) * _PYTHON_TIMES)
+            return _converter_within(self._whole, declared)(data)
         if _is_decoded_in_c(declared) and zones.MARK_BYTES not in bytes(data):
             await self._spend(len(data))
         else:
@@ -294,7 +401,11 @@ def _split_record(data: memoryview, records: list[Record]) -> tuple[Record, dict
         if first.tag is not None:
             tag = values.pop(0)
     else:
-        values = decoder_of(dict[str, msgspec.Raw])(data)
+        try:
+            values = decoder_of(dict[str, msgspec.Raw])(data)
+        except msgspec.ValidationError:
+            # A key is not text, so this map is not a record.
+            return None
         tag = values.pop(first.tag_field, None)
     if tag is not None:
         tag = msgspec.msgpack.decode(tag)
@@ -355,3 +466,9 @@ def decoder_of(declared: Any) -> Callable[[Any], Any]:
 def _decoder_within(whole: Any, declared: Any) -> Callable[[Any], Any]:
     """Return the decoder for a part of a value. The whole type decides whether time zones are read, also in ``Any``."""
     return decoder_for(declared, all_parts(whole))
+
+
+def _converter_within(whole: Any, declared: Any) -> Callable[[Any], Any]:
+    """Like ``_decoder_within``, but the result decodes a part without its type, and then converts it."""
+    decode = _decoder_within(whole, Any)
+    return lambda data: msgspec.convert(decode(data), declared, dec_hook=loaded)

@@ -115,7 +115,7 @@ class TypeGraph:
         if _is_record(origin):
             if _enters(origin, node.owner):
                 self._named.append((declared, node))
-                for name, hint in _field_types(origin, given).items():
+                for name, hint in field_types(origin, given).items():
                     node.fields[name] = self._node(hint, f"{origin.__qualname__}.{name}", origin)
             return
         if origin is Annotated:
@@ -126,7 +126,7 @@ class TypeGraph:
         elif hasattr(origin, "__value__"):  # an alias made by ``type``
             self._named.append((declared, node))
             node.origin = Annotated
-            given = (_substituted(origin.__value__, dict(zip(origin.__type_params__, given, strict=False))),)
+            given = (substituted(origin.__value__, dict(zip(origin.__type_params__, given, strict=False))),)
         node.arguments = [self._node(each, node.where, node.owner) for each in given if each is not ...]
 
 
@@ -140,7 +140,8 @@ def _enters(record: Any, owner: Any) -> bool:
     return is_model(record) or not is_model(owner)
 
 
-def _field_types(cls: Any, given: tuple[Any, ...]) -> dict[str, Any]:
+def field_types(cls: Any, given: tuple[Any, ...]) -> dict[str, Any]:
+    """Return the annotation of each field of a record class with the type arguments ``given``."""
     if is_model(cls):
         return {name: field.rebuild_annotation() for name, field in cls.model_fields.items()}
     hints = get_type_hints(cls, include_extras=True)
@@ -149,12 +150,12 @@ def _field_types(cls: Any, given: tuple[Any, ...]) -> dict[str, Any]:
     scopes = {cls: dict(zip(getattr(cls, "__parameters__", ()), given, strict=False))}
     for each in cls.__mro__:
         for base in each.__dict__.get("__orig_bases__", ()):
-            arguments = [_substituted(argument, scopes.get(each, {})) for argument in get_args(base)]
+            arguments = [substituted(argument, scopes.get(each, {})) for argument in get_args(base)]
             generic = get_origin(base)
             scopes[generic] = dict(zip(getattr(generic, "__parameters__", ()), arguments, strict=False))
     for name, hint in hints.items():
         declaring = next((each for each in cls.__mro__ if name in getattr(each, "__annotations__", ())), cls)
-        hints[name] = _substituted(hint, scopes.get(declaring, {}))
+        hints[name] = substituted(hint, scopes.get(declaring, {}))
     annotated: Any = Annotated
     for name, default in constant_defaults(cls).items():
         if is_field_info(default):
@@ -168,10 +169,12 @@ def constant_defaults(cls: Any) -> dict[str, Any]:
     return {name: default() for name, default in fields_of(cls) if name not in made}
 
 
-def _substituted(hint: Any, scope: dict[Any, Any]) -> Any:
+def substituted(hint: Any, scope: dict[Any, Any]) -> Any:
+    """Replace the type variables in a hint as msgspec does, also those of a generic class without arguments."""
     if isinstance(hint, TypeVar):
         return scope.get(hint, hint)
-    if scope and get_origin(hint) and getattr(hint, "__parameters__", ()):
+    parameters = getattr(hint, "__parameters__", ())
+    if scope and isinstance(parameters, tuple) and parameters:
         return hint[tuple(scope.get(each, each) for each in hint.__parameters__)]
     return hint
 

@@ -130,17 +130,18 @@ class _Rewriter:
 
 
 def _needs_choice(members: tuple[Any, ...]) -> bool:
-    return any(map(is_model, members)) and sum(member is not NoneType for member in members) > 1
+    # The cache of ``is_model`` needs a hash, which the metadata of an ``Annotated`` member may lack.
+    return any(map(_is_model, members)) and sum(member is not NoneType for member in members) > 1
 
 
 def _union(declared: Any, members: tuple[Any, ...]) -> Any:
     union: Any = Union
     if not _needs_choice(members):
         return union[members]
-    models = {generic_base(member).__name__: member for member in members if is_model(member)}
-    if len(models) < sum(map(is_model, members)):
+    models = {generic_base(member).__name__: member for member in members if _is_model(member)}
+    if len(models) < sum(map(_is_model, members)):
         raise TypeError(f"two models in {union[members]} have the same class name. Rename one of them")
-    others = tuple(member for member in members if not is_model(member))
+    others = tuple(member for member in members if not _is_model(member))
     attributes = {"declared": declared, "models": models, "others": union[others] if others else NODEFAULT}
     choice = _Anything(" | ".join(map(name_of, members)), (Choice,), attributes)
     return union[choice, None] if NoneType in members else choice

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
-from functools import cache, lru_cache, partial
+from functools import cache, cached_property, lru_cache, partial
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -54,6 +54,7 @@ Their values are stored too, because a default may change.
 _EXTRA_KEY: Final = "__extra__"
 _SHAPES_KEY: Final = "__types__"
 """The key under which a stored Pydantic model has the Python types of its ``Any`` values. See ``shapes.py``."""
+KEYS_BESIDE_FIELDS: Final = (CLASS_KEY, _UNSET_KEY, _EXTRA_KEY, _SHAPES_KEY)
 
 
 def dumped(value: Any) -> Any:
@@ -173,9 +174,9 @@ class Layout:
         self._all = frozenset(self._names)
         self._keeps_extra = cls.model_config.get("extra") == "allow"
         self.has_plain_equality: bool = cls.__eq__ is pydantic.BaseModel.__eq__ and not self._keeps_extra
-        self._has_post_init = cls.model_post_init is not pydantic.BaseModel.model_post_init
-        fields = [self._field(name, field) for name, field in cls.model_fields.items()]
-        self._struct = msgspec.defstruct(self.tag, fields, kw_only=True)
+        self.has_post_init: bool = cls.model_post_init is not pydantic.BaseModel.model_post_init
+        self._fields = [self._field(name, field) for name, field in cls.model_fields.items()]
+        self._struct = msgspec.defstruct(self.tag, self._fields, kw_only=True)
         declared = cast("inspect.StructType", inspect.type_info(self._struct))
         self.info = inspect.DataclassType(cls, declared.fields)
         """msgspec's description of the model, as if it were a dataclass. Nested models appear as ``CustomType``."""
@@ -190,6 +191,15 @@ class Layout:
         self._untyped = [field.name for field in declared.fields if _has_any(field.type)]
         if self._keeps_extra:
             self._untyped.append(_EXTRA_KEY)
+        self.plain_types = {name: hint for name, hint, _ in self._fields if name not in (*self.foreign, *self._untyped)}
+        """The types of the fields whose values ``dump`` passes on unchanged."""
+
+    @cached_property
+    def _struct_for_converted(self) -> Any:
+        """Like ``_struct``, but takes the values of the plain fields as they are."""
+        types = {name: hint for name, hint, _ in self._fields} | dict.fromkeys(self.plain_types, Any)
+        fields = [(name, types[name], default) for name, _, default in self._fields]
+        return msgspec.defstruct(self.tag, fields, kw_only=True)
 
     def _field(self, name: str, field: Any) -> tuple[str, Any, Any]:
         try:
@@ -250,13 +260,19 @@ class Layout:
                     stored.setdefault(_SHAPES_KEY, {})[name] = shape
         return stored
 
-    def load(self, stored: Any, strict: bool) -> Any:
-        """Build a model from its stored dict. Raises ``ValueError`` or ``TypeError`` for a value of the wrong type."""
+    def load(self, stored: Any, strict: bool, *, is_converted: bool = False) -> Any:
+        """Build a model from its stored dict. Raises ``ValueError`` or ``TypeError`` for a value of the wrong type.
+
+        With ``is_converted``, the values of the fields in ``plain_types`` have those types already.
+        """
+        struct = self._struct
+        if is_converted:
+            struct = self._struct_for_converted
         if self._untyped and stored.__class__ is dict and (shapes := stored.get(_SHAPES_KEY)):
             names = (name for name in self._untyped if name in shapes and name in stored)
             stored = stored | {name: reshaped(stored[name], shapes[name]) for name in names}
         try:
-            fields = _converted(stored, self._struct, strict)
+            fields = _converted(stored, struct, strict)
         except msgspec.ValidationError as error:
             raise ValueError(str(error).replace(" - at `$", f" - in `{self.tag}")) from None
         is_set = stored.keys() & self._all
@@ -273,7 +289,7 @@ class Layout:
                 "__pydantic_private__": None,
             }
         )
-        if self._has_post_init:
+        if self.has_post_init:
             model.model_post_init(None)
         return model
 

@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 from msgspec import Meta, Struct, defstruct
+from pydantic import BaseModel, Field, HttpUrl, RootModel
+
+from actorkit.serialization.model_types import storable
 
 T = TypeVar("T")
 
@@ -52,6 +55,34 @@ class SetBox(Box[set[int]]):
     pass
 
 
+@dataclass
+class Shelf(Generic[T]):
+    box: Box
+    """msgspec reads this as ``Box[T]``."""
+
+
+class Item(BaseModel):
+    number: int
+
+
+class Catalog(BaseModel, extra="allow"):
+    items: dict[int, Item] = Field(alias="Items")
+    home: HttpUrl = HttpUrl("https://example.com")
+    anything: Any = (1, 2)
+    _count: int = 0
+
+    def model_post_init(self, context):
+        self._count = len(self.items)
+
+
+class Listing(BaseModel, Generic[T]):
+    content: T
+
+
+def catalog(bulk):
+    return Catalog(Items={number: Item(number=number) for number in bulk}, extra={1})
+
+
 Numbers = NewType("Numbers", list[int])
 
 PLACES = {
@@ -69,6 +100,13 @@ PLACES = {
     "generic dataclass": (Box[tuple[int, ...]], lambda bulk: Box(tuple(bulk))),
     "generic base": (SetBox, lambda bulk: SetBox(set(bulk))),
     "type variable": (Box, Box),
+    "bare generic field": (Shelf[set[int]], lambda bulk: Shelf(Box(set(bulk)))),
+    "model": (Catalog, catalog),
+    "root model": (RootModel[set[int]], RootModel[set[int]]),
+    "union of models": (Item | Catalog | None, catalog),
+    "union in a model": (Listing[Item | Catalog], lambda bulk: Listing[Item | Catalog](content=catalog(bulk))),
+    "list beside a model": (Item | list[int], list),
+    "model beside a dict": (Catalog | dict[str, Any], catalog),
     "any": (Any, lambda bulk: {"a": [bulk]}),
     "bare dict": (dict, lambda bulk: {(1, 2): bulk}),
     "bare list": (list, list),
@@ -87,4 +125,4 @@ if sys.version_info >= (3, 12):
 
 def holding(declared, value):
     """Return a state whose one field has this type and this value."""
-    return defstruct("Holding", [("held", declared)])(value)
+    return defstruct("Holding", [("held", storable(declared))])(value)

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Annotated, Any, Generic, TypeVar
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
@@ -21,9 +21,22 @@ from actorkit.persistence import slices
 from actorkit.persistence.snapshots import encode_state, is_large
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
+from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import loaded
 from actorkit.serialization.values import find_alteration
-from tests.persistence.bulky_states import PLACES, Closed, Draft, Ledger, Open, Pair, holding
+from tests.persistence.bulky_states import (
+    PLACES,
+    Catalog,
+    Closed,
+    Draft,
+    Item,
+    Ledger,
+    Listing,
+    Open,
+    Pair,
+    catalog,
+    holding,
+)
 
 pytestmark = pytest.mark.thorough
 
@@ -134,6 +147,74 @@ def test_a_time_zone_in_an_untyped_part_is_read_as_in_one_piece():
     assert_same_as_in_one_piece(holding(tuple[datetime, Any], (noon, [noon] * 20)))
 
 
+class Key(Struct, frozen=True):
+    number: int
+
+
+def test_a_time_zone_that_a_reader_would_drop_is_found():
+    noon = datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
+    declared = tuple[datetime, set[Any], list[str]]
+    texts = ["order-0000009557"] * 20
+    with pytest.raises(ValueError, match="time zone"):
+        encoded(holding(declared, (noon, {(1, 2)}, texts)))
+    assert_same_as_in_one_piece(holding(declared, (datetime.fromtimestamp(0, UTC), {(1, 2)}, texts)))
+
+
+def test_a_time_zone_beside_records_as_keys_is_kept():
+    noon = datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
+    state = holding(tuple[datetime, dict[Key, int]], (noon, {Key(number): 1 for number in range(20)}))
+    assert find_difference(state, asyncio.run(slices.decode_in_slices(encoded(state), type(state)))) is None
+
+
+def test_a_time_zone_in_a_model_is_kept():
+    noon = datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert_same_as_in_one_piece(holding(Listing[list[datetime]], Listing[list[datetime]](content=[noon] * 20)))
+
+
+def test_an_untyped_set_in_a_model_may_be_read_back_in_another_order():
+    sparse = set(range(100))
+    for number in set(range(100)) - {1, 8}:
+        sparse.remove(number)
+    assert_same_as_in_one_piece(holding(Catalog, changed(catalog(range(20)), anything=sparse)))
+
+
+def test_a_model_is_stored_with_the_same_keys_in_the_same_order():
+    state = holding(Catalog, catalog(range(20)))
+    assert msgspec.msgpack.encode(msgspec.msgpack.decode(encoded(state))) == encode_state(state)
+
+
+@pytest.mark.parametrize(
+    ("other", "value"),
+    [
+        (dict[int, int], dict.fromkeys(range(20), 1)),
+        (dict[str, list[int]], {"numbers": list(range(20))}),
+        (Closed[int], Closed(list(range(20)))),
+        (Any, {"numbers": list(range(20))}),
+    ],
+)
+def test_a_map_beside_a_model_is_kept(other, value):
+    assert_same_as_in_one_piece(holding(Model | other, value))
+    assert_same_as_in_one_piece(holding(Model | other, Model(numbers=range(20))))
+
+
+def test_a_union_may_have_metadata_without_a_hash():
+    declared = Annotated[list[int], []] | None
+    assert storable(declared) is declared
+    assert_same_as_in_one_piece(holding(Annotated[list[int], []] | Item, list(range(20))))
+
+
+@attrs.define(slots=False)
+class Prepared:
+    numbers: list[int]
+
+    def __attrs_pre_init__(self):
+        self.is_prepared = True
+
+
+def test_the_pre_init_of_an_attrs_class_runs():
+    assert_same_as_in_one_piece(holding(Prepared, Prepared(list(range(20)))))
+
+
 def test_deep_nesting_does_not_exhaust_the_stack():
     nested = []
     for _ in range(600):
@@ -161,6 +242,25 @@ def overfilled():
     return short
 
 
+class Freezing(Struct):
+    numbers: list[int]
+    few: Sequence[int] = ()
+
+    def __post_init__(self):
+        self.few = tuple(self.few)
+
+
+class GrowingModel(Model):
+    def model_post_init(self, context):
+        self.numbers.append(0)
+
+
+def changed(record, **attributes):
+    for name, value in attributes.items():
+        setattr(record, name, value)
+    return record
+
+
 MANY = list(range(20))
 
 
@@ -181,17 +281,27 @@ MANY = list(range(20))
         (Any, {"a": MANY, "b": MANY}),
         (Short, overfilled()),
         (Defaulted, Defaulted(MANY, UNSET)),
+        (Freezing, changed(Freezing(MANY), few=[1])),
+        (Model, GrowingModel(numbers=MANY)),
+        (GrowingModel, GrowingModel(numbers=MANY)),
+        (Model, changed(Model(numbers=[]), numbers=[*MANY, "text"])),
+        (Catalog, changed(catalog(MANY), _count=0)),
+        (Catalog, changed(catalog(MANY), anything=Key(1))),
+        (Catalog, changed(catalog(MANY), anything=MANY, extra=MANY)),
+        (Item | Catalog, Model(numbers=MANY)),
+        (Item | dict[str, Any], {"__model__": "Item", "number": 1, "more": MANY}),
+        (Item | list[dict[Key, int]], [{Key(number): 1} for number in MANY]),
     ],
 )
 def test_what_fails_in_one_piece_fails_in_slices(declared, value):
     state = holding(declared, value)
-    with pytest.raises((ValueError, msgspec.ValidationError)):
+    with pytest.raises((ValueError, msgspec.DecodeError)):
         encoded(state)
     data = encode_state(state)
     try:
         at_once = slices.decoder_of(type(state))(data)
-    except msgspec.ValidationError:
-        with pytest.raises(msgspec.ValidationError):
+    except msgspec.DecodeError as error:
+        with pytest.raises(type(error)):
             asyncio.run(slices.decode_in_slices(data, type(state)))
     else:
         assert find_difference(state, at_once) is not None
