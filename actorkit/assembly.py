@@ -58,6 +58,7 @@ from actorkit.sharded.declaration import sharded_type_of
 from actorkit.sharded.host import ShardedHost
 from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.following import EventFeeds
+from actorkit.sharding.identities import compare_identities
 from actorkit.sharding.interfaces import check_interfaces, publish_interface
 from actorkit.sharding.region import Region, declared_types
 from actorkit.workflow.attempt.dependencies import Dependency, step_dependencies
@@ -388,6 +389,8 @@ async def assemble(
     clustering = Clustering(cluster, remoting, region, read_model, presences)
     # The same types as in ``open_store``, so that a node which restarts recognizes its own release.
     publish_interface(cluster, [*entity_types.values(), *actor_types])
+    if not options.client:
+        compare_identities(cluster, types)
     clustering.start()
     shutdown.add(Stage.JOINING, partial(_finish_joining, cluster, region, runtime, settings.sharding.drain_timeout_s))
     shutdown.add(Stage.LEAVING, cluster.leave)

@@ -26,6 +26,9 @@ from actorkit.sharding.region import Region
 
 _AROUND_PAYLOAD_BYTES = 1 << 16
 """The room that a message needs beside a journal payload, for names, ids and traces."""
+_VIEW_FINDINGS: Final = "view-findings"
+_SNAPSHOT_FINDINGS: Final = "snapshot-findings"
+"""The facts in which a node names the views and the snapshots that have differed from a replay."""
 _VIEWS: Final = "views"
 """The fact in which a node describes the views of its program."""
 
@@ -102,6 +105,7 @@ class Clustering:
         """Join the cluster. The region must have been started, and the read model must have all its entity types."""
         self._read_model.replicate(self.remoting, self._region, is_off=self.cluster.myself.client)
         self.cluster.share(_VIEWS, self._read_model.tables.description)
+        self.cluster.on_heartbeat.append(self._exchange_findings)
         self.remoting.expects = self.cluster.expects
         self.remoting.subscribe(self._peer_changed)
         self.cluster.subscribe(self._members_changed)
@@ -111,6 +115,20 @@ class Clustering:
         """Hand off all shards, and wait for a limited time until other nodes own them."""
         self.cluster.leave()
         await self._region.leases.wait_until_handed_off()
+
+    def _exchange_findings(self) -> None:
+        cluster = self.cluster
+        if cluster.myself.client:
+            return
+        views = self._read_model.audit
+        snapshots = self._region.services.snapshot_audit
+        views.learn(report for _, report in cluster.others_with(_VIEW_FINDINGS))
+        if cluster.myself.owns:
+            snapshots.learn((str(member.node), report) for member, report in cluster.others_with(_SNAPSHOT_FINDINGS))
+        for name, report in (_VIEW_FINDINGS, views.report()), (_SNAPSHOT_FINDINGS, snapshots.report()):
+            cluster.facts.pop(name, None)
+            if report:
+                cluster.facts[name] = report
 
     def _peer_changed(self, event: PeerEvent) -> None:
         replicator = self._read_model.replicator

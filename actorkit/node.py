@@ -26,6 +26,7 @@ from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
+from actorkit.analysis.entities import read_all_code
 from actorkit.call_context import detached
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
@@ -318,6 +319,8 @@ class ActorSystem:
                 shutdown = Shutdown()
                 opened.callback(self._end_event_streams)
                 opened.push_async_callback(shutdown.run)
+                if not self._options.client and not self._read_only:
+                    await read_all_code(self._types_at_start())
                 self._schemas = await open_store(self.store, self._options, shutdown)
                 if not self._read_only:
                     types = self._types_at_start()

@@ -395,7 +395,7 @@ def _of_the_read_model(read_model: ReadModel) -> Iterator[Metric]:
     yield _gauge("readmodel_lag_seconds", help, math.nan if lag_s == math.inf else lag_s)
     complete = "1 if views have data for every shard and leave out no entity; otherwise 0."
     skipped = "Entities that this node leaves out of views because it cannot read them."
-    has_faults = read_model.skipped or read_model.audit.findings
+    has_faults = read_model.skipped or read_model.audit.has_wrong_values
     yield _gauge("readmodel_complete", complete, read_model.not_ready is None and not has_faults)
     yield _gauge("readmodel_skipped_entities", skipped, read_model.skipped)
     for name, (attribute, what) in _DOCUMENTS.items():

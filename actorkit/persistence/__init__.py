@@ -33,10 +33,10 @@ Activation and failure:
 
 - ``activation``: starts entities. ``recovery``: rebuilds a state from the journal.
 - ``warm_states``: the states that a shard's next owner loads before the hand-off.
-- ``undo``: reverses the events of a failed or aborted call. ``undo_policy`` decides when.
+- ``undo_log``: reverses the events of a failed or aborted call. ``undo_policy`` decides when.
 - ``reconciliation``: sorts out the held answers after a failed commit or handler. ``kept_state``: spares the recovery.
-- ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``slices``: the encoding of large ones.
-- ``state_code``, ``set_order``, ``hidden_values``: what in a type's code rules out a snapshot, a copy or an undo.
+- ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``snapshot_audit``: removes wrong ones.
+- ``slices``, ``slice_types``: the encoding of large snapshots.
 
 Extension points and retention:
 

@@ -169,6 +169,8 @@ class Activator:
         entity.predecessor = None
         self._activated(entity)
         entity.restore(recovery, kept)
+        if recovery.snapshot_bytes and entity.entity_type.cls.__in_transactions__:
+            services.snapshot_audit.note(entity.entity_type, entity.stream, recovery.sequence)
         # A call to an id without events must not make that id appear in views.
         if recovery.sequence and entity.entity_type.published and may_publish:
             self._publish(entity, is_deleted=recovery.is_deleted)
@@ -304,13 +306,17 @@ class Activator:
 
     async def _save_snapshot(self, entity: Entity, recovery: Recovery, took_s: float) -> None:
         """Save a snapshot after a slow recovery, so that the next one is faster. A failure is only logged."""
-        if is_large(recovery.state):
+        needs_trial = bool(entity.entity_type.code.set_order)
+        if needs_trial or is_large(recovery.state):
             # Decoding a large snapshot is slow too, and a new one would not help with that.
             if recovery.sequence >= next_snapshot(recovery.from_snapshot, recovery.snapshot_bytes, 1):
                 recovery.from_snapshot = recovery.sequence
                 # A rebuild repeats the recovery. The calls that have piled up meanwhile go first.
                 not_before_s = self._services.loop.time() + min(took_s, _REBUILD_DELAY_MAX_S)
-                entity.rebuild_snapshot(recovery.sequence, not_before_s)
+                audit = None
+                if needs_trial:
+                    audit = entity.begin_audit(recovery.state)
+                entity.rebuild_snapshot(recovery.sequence, not_before_s, audit)
             return
         try:
             last = await self._services.store.read_stream(entity.stream, after=recovery.sequence - 1, limit=1)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, 
 
 from actorkit._util import program
 from actorkit._util.unix_time import from_unix_us
+from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
@@ -99,6 +100,7 @@ class PersistentActor(Generic[S, E]):
     ) -> None:
         super().__init_subclass__(**kwargs)
         program.running.add(cls)
+        note_loaded_files(cls.__module__)
         if keep_deleted is not None:
             if not _is_period(keep_deleted):
                 raise DeclarationError(

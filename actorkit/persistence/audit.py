@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import is_same_atom
 
-_WINDOW: Final = 10_000
+_WINDOW: Final = 2_000
 _COLUMNS_MAX: Final = 2_000
 """Only a recursive type has more paths than this."""
 
@@ -41,6 +41,8 @@ class Audit:
     def __init__(self, state: Any, turn: int) -> None:
         """``turn`` counts the earlier audits of this state."""
         self._columns: list[_Column] = []
+        self.windows = 1
+        """The number of turns after which the largest collection has been seen whole."""
         # Each field name leads into an object once. Otherwise a child's link to its parent would repeat the tree.
         seen: defaultdict[str, set[int]] = defaultdict(set)
         pending = deque([(0, "", [state], turn, seen[""])])
@@ -54,6 +56,8 @@ class Audit:
                 holders = [*compress(values, is_holder)]
                 if plain.has_identity(cls):
                     visited.update(map(id, holders))
+                if cls in plain.COLLECTIONS:
+                    self.windows = max(self.windows, sum(map(len, holders)) // _WINDOW + 1)
                 for pattern, read, inner_turn in _readers(cls, holders, turn):
                     inner = [*read(holders)]
                     inner_path = plain.path_of(pattern, path)

@@ -32,7 +32,7 @@ from actorkit.serialization.checks import are_checks_in_force, broken_check, pre
 from actorkit.serialization.encoding import check_size
 
 if TYPE_CHECKING:
-    from actorkit.persistence.undo.log import UndoLog
+    from actorkit.persistence.undo_log import UndoLog
 
 
 _COMMAND_MAX_BYTES: Final = 32_000_000
@@ -255,12 +255,10 @@ class Decision:
         try:
             if checks is not None and call.handler.in_transactions:
                 key = id(call.handler)
-                unwatched = checks.unwatched.get(key, 0)
-                if unwatched:
-                    checks.unwatched[key] = unwatched - 1
-                elif not entity.entity_type.keeps_state:
+                if key not in checks.resting and not entity.entity_type.keeps_state:
                     function = entity.entity_type.functions[call.handler.name]
-                    self.watch = checks.watch(key, entity.entity_type, function, entity.state, call.args)
+                    writes = call.handler.kind.writes
+                    self.watch = checks.watch(key, entity.entity_type, function, entity.state, call.args, writes=writes)
             reply = call.handler.invoke(actor, *call.args)
             for made in self.made:
                 if made.progress == "made":

@@ -14,6 +14,7 @@ from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
 
+from actorkit.analysis.entities import EntityCode
 from actorkit.errors import ConfigurationError, DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
@@ -153,6 +154,11 @@ class EntityType:
                 f"{state.__qualname__} cannot be created without arguments ({error}). Give each of its fields a "
                 "default."
             ) from error
+
+    @cached_property
+    def code(self) -> EntityCode:
+        """The facts about this type's code. Do not read them during the import, which may define helpers later."""
+        return EntityCode(self)
 
     @cached_property
     def schemas(self) -> dict[str, Schema]:

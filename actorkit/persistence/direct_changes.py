@@ -1,17 +1,21 @@
 """Catches handlers and published methods that change the state without an event.
 
-A *watched* call notes what the state's objects hold, and looks again before each event and at its end. That costs more
-than a command does, so a node watches only a handler's first calls and a sample of the later ones. It watches every
-call of a handler that it has caught, or whose source shows a write. The work for one call is bounded: of a large
-collection, it sees the length, the ends, and the items whose keys occur in the call's arguments, events or source.
-``audit`` finds the remaining changes later.
+A *watched* call notes what the state's objects hold, and looks again before each event and at its end. That costs about
+as much as a command does, so a node spends at most 2 % of its time on it. On a quiet node that covers every call.
+
+For example, a call on a small state takes 60 µs to watch. Up to 300 calls a second are then all watched, and so is a
+burst of 1,500. Beyond that, each method *rests* after a watched call, until the node has saved up time again. So a busy
+method cannot crowd out a rare one. A method's first calls are always watched, and so is a method that was caught.
+
+The work for one call is bounded: of a large collection, it sees the length, the ends, and the items whose keys occur in
+the call's arguments, events or constants. ``audit`` finds the remaining changes later.
 """
 
 from __future__ import annotations
 
-import re
+import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import is_
 from typing import Any, Final
@@ -19,17 +23,20 @@ from typing import Any, Final
 from actorkit.errors import DeclarationError
 from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.state_code import may_change_without_events, uses_other_packages, writes_visibly
-from actorkit.persistence.undo.purity import classes_in, may_change
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import find_difference, is_same_atom
 
+_SHARE: Final = 0.02
+_SAVED_MAX_S: Final = 0.1
+"""The most time that a node saves up for watching, and the most that it owes."""
+_REST_MIN_S: Final = 0.05
+_CALL_S: Final = 15e-6
+_PART_S: Final = 0.6e-6
+"""The estimated costs of a watched call, and of each value that it notes. A measurement would make simulations vary."""
 _FIRST_CALLS: Final = 8
-_SAMPLE_EVERY: Final = 499
-"""A prime, so that the sample does not keep meeting the same call of a repeating pattern."""
 _PARTS_MAX: Final = 500
 _SUSPECT_PARTS_MAX: Final = 50_000
-"""The elements that are noted if the handler's source may change the state. They take up to about 30 ms."""
+"""The elements that are noted in the first calls of a method that may change the state. They take up to 30 ms."""
 _DEEP_EMITS_MAX: Final = 20
 """After a call has emitted this often, only the state's own fields are watched."""
 _EMITS_MAX: Final = 2_000
@@ -41,43 +48,62 @@ _log = get_logger("actorkit.persistence")
 class ChangeChecks:
     """Decides which calls of a node are watched. Its collections have at most one entry for each method."""
 
-    def __init__(self) -> None:
-        self.unwatched: dict[int, int] = {}
-        """How many calls pass before the next watched one, by the ``id()`` of the handler or the published method.
-
-        Callers count this down themselves, which saves a function call.
-        """
+    def __init__(self, loop: asyncio.AbstractEventLoop, distrust: Callable[[str], None]) -> None:
+        """``distrust`` takes the name of an entity type whose published values may differ from a replay."""
+        self.resting: set[int] = set()
+        """The ``id()`` of each handler and published method that is not watched now. Callers look here first."""
+        self._loop = loop
+        self._distrust = distrust
         self._methods: dict[int, _Method] = {}
         self._changed: set[EntityType] = set()
+        self._saved_s = _SAVED_MAX_S
+        self._saved_at_s = loop.time()
+        self._timer: asyncio.TimerHandle | None = None
 
-    def watch(self, key: int, entity_type: EntityType, function: Any, state: Any, args: Sequence[Any] = ()) -> Watch:
-        """Begin to watch a call, and decide which of the method's calls is the next."""
+    def watch(
+        self, key: int, entity_type: EntityType, function: Any, state: Any, args: Sequence[Any], *, writes: bool
+    ) -> Watch:
+        """Begin to watch a call. ``writes`` is true for a command."""
         method = self._methods.get(key)
         if method is None:
-            method = _Method(key, entity_type, function)
+            method = _Method(key, entity_type, function, writes=writes)
             self._methods[key] = method
         method.watched += 1
-        is_sampled = method.watched <= _FIRST_CALLS or method.watched % _SAMPLE_EVERY == 0
-        is_always = (
-            method.is_caught or method.is_accused or (method.watched >= _FIRST_CALLS and method.writes_visibly())
-        )
-        watch = Watch(self, method, state, args, may_look_far=method.is_caught or is_sampled or not is_always)
-        if method.watched >= _FIRST_CALLS and not is_always:
-            self.unwatched[key] = _SAMPLE_EVERY - 1 + watch.parts // _PARTS_MAX * _SAMPLE_EVERY
-        return watch
+        now_s = self._loop.time()
+        self._saved_s = min(self._saved_s + _SHARE * (now_s - self._saved_at_s), _SAVED_MAX_S)
+        self._saved_at_s = now_s
+        is_in_doubt = method.is_accused or (method.is_suspect and method.watched <= _FIRST_CALLS)
+        return Watch(self, method, state, args, looks_far=method.is_caught or (is_in_doubt and self._saved_s > 0))
+
+    def spend(self, method: _Method, parts: int) -> None:
+        """Account for a watched call, and let its method rest if the time is used up."""
+        self._saved_s = max(self._saved_s - _CALL_S - parts * _PART_S, -_SAVED_MAX_S)
+        if self._saved_s >= 0 or method.watched < _FIRST_CALLS or method.is_caught or method.is_accused:
+            return
+        self.resting.add(method.key)
+        if self._timer is None:
+            self._timer = self._loop.call_later(max(-self._saved_s / _SHARE, _REST_MIN_S), self._end_rest)
+
+    def _end_rest(self) -> None:
+        self._timer = None
+        self.resting.clear()
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
     def doubts(self, entity_type: EntityType) -> bool:
         """Return whether a live state of this type may have a change that no watched call has seen."""
-        return (
-            entity_type in self._changed or may_change_without_events(entity_type) or uses_other_packages(entity_type)
-        )
+        return entity_type in self._changed or entity_type.code.is_doubted
 
     def diverged(self, entity_type: EntityType, stream: str, path: str) -> None:
         """Report a change that an audit has found. From now on, watch each call that may make such a change."""
-        suspects = [each for each in self._methods.values() if each.entity_type is entity_type and each.is_suspect()]
-        for method in suspects:
+        self._distrust(entity_type.name)
+        methods = [each for each in self._methods.values() if each.entity_type is entity_type]
+        suspects = [each for each in methods if each.is_suspect or each.is_caught]
+        for method in suspects or methods:
             method.is_accused = True
-            self.unwatched[method.key] = 0
+            self.resting.discard(method.key)
         hint = (
             "The state differed from its events, and is recovered from them. Change it only in @applies methods, and "
             "keep these and the state's defaults deterministic."
@@ -88,7 +114,8 @@ class ChangeChecks:
 
     def caught(self, method: _Method, path: str) -> DeclarationError:
         self._changed.add(method.entity_type)
-        self.unwatched[method.key] = 0
+        # An earlier call may have made the same change unwatched.
+        self._distrust(method.entity_type.name)
         method.is_caught = True
         return DeclarationError(
             f"{method.name} changed {path} of {method.entity_type.state.__qualname__} without an event, so a recovery "
@@ -96,9 +123,10 @@ class ChangeChecks:
             "history, make it a StateActor, whose commands change the state directly"
         )
 
-    def warn(self, method: _Method, path: str) -> None:
+    def note_cache(self, method: _Method, path: str, *, is_filled: bool) -> None:
+        """Note a change that a correct program may make. The type's snapshots are then made from the journal."""
         self._changed.add(method.entity_type)
-        if not method.has_warned:
+        if method.writes and not is_filled and not method.has_warned:
             method.has_warned = True
             hint = "A recovery loses this change. Unless it only fills a cache, make it in an @applies method."
             _log.warning("entity.changed_without_event", handler=method.name, field=path, hint=hint)
@@ -107,8 +135,9 @@ class ChangeChecks:
 class _Method:
     """What a node knows about one handler or published method."""
 
-    def __init__(self, key: int, entity_type: EntityType, function: Any) -> None:
+    def __init__(self, key: int, entity_type: EntityType, function: Any, *, writes: bool) -> None:
         self.key = key
+        self.writes = writes
         self.entity_type = entity_type
         self.name = f"{entity_type.cls.__qualname__}.{function.__name__}"
         self.constants: Sequence[Any] = getattr(getattr(function, "__code__", None), "co_consts", ())
@@ -117,20 +146,14 @@ class _Method:
         self.is_accused = False
         """True if an audit has found a change that this method may have made."""
         self.has_warned = False
-        self._code: tuple[Any, Any, Any] = (function, entity_type.cls, entity_type.state)
-
-    def writes_visibly(self) -> bool:
-        return not self.has_warned and writes_visibly(*self._code)
-
-    def is_suspect(self) -> bool:
-        return self.is_caught or may_change(*self._code)
+        self.is_suspect = function in entity_type.code.suspects
 
 
 class Watch:
     """Watches the state during one call. ``pause`` and ``resume`` surround the changes that events make."""
 
     def __init__(
-        self, checks: ChangeChecks, method: _Method, state: Any, args: Sequence[Any], *, may_look_far: bool
+        self, checks: ChangeChecks, method: _Method, state: Any, args: Sequence[Any], *, looks_far: bool
     ) -> None:
         self._checks = checks
         self._method = method
@@ -143,11 +166,11 @@ class Watch:
         self._is_large = not walk.is_complete
         if self._is_large:
             self._keys = _keys_in(args) + _keys_in(method.constants)
-            if may_look_far and method.is_suspect():
+            if looks_far:
                 self._parts_max = _SUSPECT_PARTS_MAX
             walk = plain.Walk(state, self._parts_max, self._keys)
         self._groups = walk.groups
-        self.parts = walk.parts
+        self._parts = walk.parts
 
     def pause(self) -> None:
         """Look for changes since the call began or was resumed."""
@@ -155,9 +178,10 @@ class Watch:
             path = _changed_path(group)
             if path is None:
                 continue
-            if _may_fill_cache(group, path, self._state.__class__) or _has_only_new_defaults(group):
-                # Correct programs fill private caches and read missing keys, and they must keep working.
-                self._checks.warn(self._method, path)
+            if _has_only_new_defaults(group):
+                self._checks.note_cache(self._method, path, is_filled=True)
+            elif plain.is_private(path):
+                self._checks.note_cache(self._method, path, is_filled=_was_empty(group))
             elif self._error is None:
                 self._error = self._checks.caught(self._method, path)
         self._groups = []
@@ -169,16 +193,20 @@ class Watch:
             keys = self._keys
             if self._is_large:
                 keys = keys + _keys_in(events)
-            self._groups = plain.Walk(self._state, self._parts_max, keys).groups
+            walk = plain.Walk(self._state, self._parts_max, keys)
+            self._groups = walk.groups
+            self._parts += walk.parts
             self._parts_max = _PARTS_MAX
         elif self._resumed <= _EMITS_MAX:
             cls = self._state.__class__
             held = plain.columns(cls, [self._state], with_caches=False)
             self._groups = [plain.Group("", cls, [self._state], False, (), held)]
+            self._parts += len(held)
 
     def end(self) -> DeclarationError | None:
         """Return the error of a call that has changed the state. That state must be discarded."""
         self.pause()
+        self._checks.spend(self._method, self._parts)
         return self._error
 
 
@@ -207,23 +235,14 @@ def _is_same(before: Sequence[Any], now: Sequence[Any]) -> bool:
     return len(before) == len(now) and (all(map(is_, before, now)) or all(map(is_same_atom, before, now)))
 
 
-def _may_fill_cache(group: plain.Group, path: str, state: Any) -> bool:
-    """Return whether a change is private, and either outside of the declared fields or like the use of a cache."""
-    private = set(re.findall(r"\b_\w*", path))
-    if not private:
-        return False
-    for cls in classes_in(state):
-        private -= set(plain.field_names(cls) or ()) - plain.uncompared_fields(cls)
-    if private:
-        return True
-    now = group.read()
-    if group.cls in plain.MAPPINGS:
-        return sum(now[plain.LENGTH]) > sum(group.held[plain.LENGTH])
+def _was_empty(group: plain.Group) -> bool:
+    """Return whether only attributes have changed, and each of them was missing, ``None`` or an empty collection."""
     if group.cls in plain.COLLECTIONS:
         return False
-    for pattern, held in group.held.items():
-        for old, new in zip(held, now.get(pattern, ()), strict=False):
-            if old is not None and new is not None and not is_same_atom(old, new):
+    for pattern, now in group.read().items():
+        for old, new in zip(group.held.get(pattern, ()), now, strict=False):
+            is_empty = old is None or old is plain.Absent.ATTRIBUTE or (type(old) in plain.COLLECTIONS and not old)
+            if not is_empty and not is_same_atom(old, new):
                 return False
     return True
 

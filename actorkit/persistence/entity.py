@@ -4,9 +4,9 @@
 handler (``decision.py``), and gives the reply and the append to the output gate (``output_gate.py``). The next call is
 handled at once, without waiting for the commit.
 
-If a handler fails after it has emitted, an undo log may reverse its events (``undo/``). Otherwise, or if an append
-fails, the activation ends. A new activation, its *successor*, takes over the calls (``reconciliation.py``). It keeps
-the state if it can (``kept_state.py``), and otherwise recovers it from the journal.
+If a handler fails after it has emitted, an undo log may reverse its events (``undo_log.py``). Otherwise, or if an
+append fails, the activation ends. A new activation, its *successor*, takes over the calls (``reconciliation.py``). It
+keeps the state if it can (``kept_state.py``), and otherwise recovers it from the journal.
 """
 
 from __future__ import annotations
@@ -46,11 +46,10 @@ from actorkit.persistence.published import Published
 from actorkit.persistence.records import encode_rejection
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.services import EntityServices
-from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.state_records import StateType
-from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo_log import UndoLog
 from actorkit.persistence.undo_policy import is_exact_copy
 
 _CALLS_AT_ONCE: Final = 100
@@ -131,7 +130,7 @@ class Entity:
     size_bytes: int = 0
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
     displaced: frozenset[str] = frozenset()
-    """The state's dicts that an undo has left in another order than a replay gives; see ``undo/ordering.py``."""
+    """The state's dicts that an undo has left in another order than a replay gives; see ``analysis/ordering.py``."""
     used: int = 0
     """When the entity was last used, counted in the node's periodic scans for idle entities."""
     was_idle: bool = False
@@ -381,11 +380,12 @@ class Entity:
             return entity_type.shown(self, view)
         checks = self.services.checks
         key = id(view)
-        unwatched = checks.unwatched.get(key, 0)
-        if unwatched:
-            checks.unwatched[key] = unwatched - 1
+        if key in checks.resting:
             return view.shown(self.actor)
-        watch = checks.watch(key, self.entity_type, view.function, self.state)
+        # A replay restores neither a variable nor an attribute of the instance.
+        if view.code.has_other_variables() or not view.code.attributes.isdisjoint(self.actor.__dict__):
+            self.services.views.distrust(entity_type.name)
+        watch = checks.watch(key, entity_type, view.function, self.state, (), writes=False)
         try:
             shown = view.shown(self.actor)
         finally:
@@ -416,6 +416,8 @@ class Entity:
         append = answer.append
         assert append is not None
         self.time_us = append.time_us
+        if self.is_damaged:
+            self._replay_after(answer)
         if append.events and self.entity_type.keeps_state:
             self._resize(len(append.events[-1].payload))
         elif append.events:
@@ -537,12 +539,9 @@ class Entity:
         """Have the state as of this append stored when the answer is sent, and schedule the next snapshot."""
         is_doubted = self.services.checks.doubts(self.entity_type)
         if is_doubted or self.displaced or is_large(self.state):
-            cls: Any = self.entity_type.state
             audit = None
-            if is_doubted and find_use_of_set_order(cls) is None:
-                # The ``__hash__`` of a user's key may raise anything, and a snapshot must never fail a command.
-                with suppress(Exception):
-                    audit = Audit(self.state, self.audits)
+            if is_doubted:
+                audit = self.begin_audit(self.state)
             answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence, 0.0, audit))
         else:
             answer.snapshot = self.services.snapshots.make(
@@ -551,6 +550,13 @@ class Entity:
             if answer.snapshot is not None:
                 self._resize(len(answer.snapshot.payload))
         self.snapshot_at = next_snapshot(self.sequence, self.size_bytes, self.services.settings.snapshot_every_events)
+
+    def begin_audit(self, state: Any) -> Audit | None:
+        """Note the values of the live state, for a comparison with the replay that makes its snapshot."""
+        # The ``__hash__`` of a user's key may raise anything, and a snapshot must never fail a command.
+        with suppress(Exception):
+            return Audit(state, self.audits)
+        return None
 
     def rebuild_snapshot(self, sequence: int, not_before_s: float = 0.0, audit: Audit | None = None) -> None:
         """Have a snapshot of a durable version made in the background, from a time of the event loop on."""
@@ -574,14 +580,30 @@ class Entity:
         return snapshot
 
     def _end_audit(self, audit: Audit | None, replayed: Any) -> None:
-        if audit is None or self.ended or self.is_damaged:
+        if audit is None:
             return
         self.audits += 1
         path = audit.find_change(replayed)
-        if path is not None:
-            self.services.checks.diverged(self.entity_type, self.stream, path)
-            # The next call ends the activation. A transaction may hold the entity now, and its promise be on its way.
-            self.is_damaged = True
+        if path is None:
+            return
+        services = self.services
+        code = self.entity_type.code
+        if code.set_order:
+            services.snapshot_audit.end_snapshots(self.entity_type, self.stream, path)
+        if not self.is_damaged and (code.suspects or not code.set_order):
+            services.checks.diverged(self.entity_type, self.stream, path)
+            self.doubt_state()
+            services.views.unread(self.pid)
+
+    def doubt_state(self) -> None:
+        """Have the next call recover the entity. Not now, because a transaction's promise may be on its way."""
+        self.is_damaged = True
+        if self.gate.answers:
+            self._replay_after(self.gate.answers[-1])
+
+    def _replay_after(self, answer: Answer) -> None:
+        """Have the values that an answer publishes from a wrong state replaced by those of a replay."""
+        answer.effects = (*answer.effects, partial(self.services.views.unread, self.pid))
 
     def _discard_snapshots(self) -> None:
         """Drop the entity's unstored snapshots after a deletion. Schedule the next one as if the state were empty."""

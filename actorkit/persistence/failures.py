@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from actorkit.analysis.rejections import why_misread
 from actorkit.errors import (
     ActorFailed,
     CallError,
@@ -16,7 +17,6 @@ from actorkit.errors import (
     UnreadableReply,
 )
 from actorkit.persistence.records import CommandOutcome, decode_outcome, encode_rejection
-from actorkit.serialization.rejections import why_misread
 
 TEXT_MAX_CHARS = 2_000
 """The length to which an error's text is cut when it is sent to another node."""

@@ -23,7 +23,7 @@ from actorkit.journal.records import EventPage, NewEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.stream_starts import DELETED
-from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo_log import UndoLog
 from actorkit.persistence.undo_policy import UndoPolicy
 
 _CHEAP_BYTES: Final = 1_000

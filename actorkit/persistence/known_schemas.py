@@ -27,21 +27,14 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
 from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.events import Event
 from actorkit.persistence.pending import check_pending, commands_digest
-from actorkit.persistence.state_code import may_emit_zones
 from actorkit.persistence.stream_starts import STATE_RECORD
-from actorkit.serialization.schemas import defaulted_fields, encode_schema, incompatibilities, schema_of
-from actorkit.serialization.zones import MARK_BYTES
+from actorkit.serialization.schemas import defaulted_fields, incompatibilities
 
 _METHOD_VERSION: Final = 0
 """The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
 MODULE: Final = "."
 """The name of a special row among the stored schemas. It holds the entity class's module, so tools can import it."""
-_ZONES: Final = ".time zones"
-"""The name of a special row that is committed with a type's first event that has a time zone. It looks like the schema
-of a method, which every release ignores.
-"""
 
 Problem: TypeAlias = tuple[str, str]
 """The description of an incompatibility, and advice on how to fix it."""
@@ -126,11 +119,6 @@ class KnownSchemas:
             self.unstored[entity_type.name] = dict(
                 sorted(unstored.items(), key=lambda each: each[1].version != _METHOD_VERSION)
             )
-        if may_emit_zones(entity_type) and not any(schema.event == _ZONES for schema in stored):
-            marker = EventForm(
-                entity_type.name, _ZONES, _METHOD_VERSION, encode_schema(schema_of(Event)), self._release
-            )
-            self.unstored.setdefault(entity_type.name, {})[_ZONES] = marker
 
     def has_events(self, entity_type: str) -> bool:
         """Return whether the journal had events of this entity type when the node started."""
@@ -165,13 +153,9 @@ class KnownSchemas:
         # While a rare event is unstored, every command gets here, so stop early: the schemas of methods come first.
         schemas = {event.type: unstored[event.type] for event in events if event.type in unstored}
         for name, schema in unstored.items():
-            if schema.version != _METHOD_VERSION or name == _ZONES:
+            if schema.version != _METHOD_VERSION:
                 break
             schemas[name] = schema
-        if _ZONES in unstored:
-            for event in events:
-                if MARK_BYTES in event.payload:
-                    schemas[_ZONES] = unstored[_ZONES]
         return tuple(schemas.values())
 
     def mark_stored(self, append: Append) -> None:
@@ -252,15 +236,6 @@ async def check_schemas(
             release = number
     assert release is not None
     return KnownSchemas(found.forms, release), newer
-
-
-async def may_have_stored_zones(store: Store, entity_type: EntityType) -> bool:
-    """Return False if no stored event of this type has a time zone. Raises ``JournalError``."""
-    if not may_emit_zones(entity_type):
-        return False
-    with partial_reads() as missing:
-        found = await parts_of(store).schemas.read_schemas()
-    return bool(missing) or any(schema[:2] == (entity_type.name, _ZONES) for schema in found.forms)
 
 
 async def _retired(store: Store, schemas: Iterable[EventForm], declared: Container[str], event: str) -> set[str]:

@@ -45,7 +45,7 @@ from actorkit.persistence.kept_state import Change
 from actorkit.persistence.keys import Keys
 from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.services import EntityServices
-from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo_log import UndoLog
 
 
 class Answer:

@@ -17,15 +17,14 @@ from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_orig
 import msgspec
 
 from actorkit._util.introspection import signature_of
+from actorkit.analysis.identity import Identity, identity_of_view
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
 from actorkit.serialization.comparison import has_equal_fields, has_own_equality
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.serialization.fingerprint import ViewWalk
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.signatures import hints_of
-from actorkit.serialization.view_inputs import ViewInputs
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
 """The maximum encoded size of a published value: 64 KiB, less room for the version that is sent with it. The limit
@@ -83,11 +82,7 @@ class Published(Generic[A, R_co]):
         self._indexes = tuple(indexes)
         self._encoding: Encoding
         self._doubts_equality = False
-        self._identity = ""
-        self._inputs: ViewInputs
-        self._settings: Sequence[tuple[Callable[[], object], object]] = ()
-        self.strays = 0
-        """Rises whenever a value is computed while a variable differs from the one in ``identity``."""
+        self._code: Identity | None = None
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -128,27 +123,23 @@ class Published(Generic[A, R_co]):
         classes = [getattr(part, "cls", object) for part in all_parts(storable(self.type))]
         self._doubts_equality = any(has_own_equality(get_origin(each) or each) for each in classes)
         self.indexed = declared_indexes(where, self.type, self._indexes)
-        self._identity = ""
+        self._code = None
 
     @property
-    def identity(self) -> str:
-        """A short hash of the version, and of the code and types behind the value. Nodes that agree share the values.
+    def code(self) -> Identity:
+        """The identity of the code behind the value.
 
         Do not read it while the class's module is being imported, because that may define helpers further down.
         """
-        if not self._identity:
+        if self._code is None:
             assert self.owner is not None
-            entity_type = self.owner.entity_type
-            walk = ViewWalk(entity_type.state, self.owner, self.function, storable(self.type))
-            code = walk.digest()
-            self._inputs = ViewInputs(walk, self.owner, entity_type.functions.values())
-            self._settings = self._inputs.settings()
-            self._identity = blake2b(code + str(self.version).encode(), digest_size=5).hexdigest()
-        return self._identity
+            self._code = identity_of_view(self.owner.entity_type, self.function, storable(self.type))
+        return self._code
 
-    def inputs(self) -> ViewInputs:
-        """Return what the values depend on, and whether ``identity`` covers it. Read ``identity`` first."""
-        return self._inputs
+    @property
+    def identity(self) -> str:
+        """A short hash of the version, and of the code and types behind the value. Nodes that agree share values."""
+        return blake2b(self.code.digest + str(self.version).encode(), digest_size=5).hexdigest()
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
         """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.
@@ -158,9 +149,6 @@ class Published(Generic[A, R_co]):
         ``strictly``, a decoded value that is equal but of another class is rejected too. That check takes about as long
         as a whole command.
         """
-        for read, setting in self._settings:
-            if read() is not setting:
-                self.strays += 1
         value = self.function(actor)
         if value is None:
             return None

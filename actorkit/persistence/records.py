@@ -12,9 +12,9 @@ from zlib import crc32
 
 import msgspec
 
+from actorkit.analysis.rejections import encode_declared
 from actorkit.errors import Rejected
 from actorkit.ids import Origin, Trace
-from actorkit.serialization.rejections import encode_declared
 from actorkit.serialization.signatures import DIGEST_BYTES
 from actorkit.serialization.untyped import restored, tagged
 

@@ -225,7 +225,7 @@ async def _start(
             if await newest_origin(store, stream, max_sequence, max_time_us) > stored.sequence:
                 break
             event = await events.read_stream(stream, after=stored.sequence - 1, limit=1)
-        state = await restore_in_slices(entity_type, stored, event[0] if event else None, store)
+        state = await restore_in_slices(entity_type, stored, event[0] if event else None)
         if not isinstance(state, str):
             size_bytes = len(stored.payload)
             return Recovery(

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from actorkit._util.clock import Clock, Randomness, SystemRandomness
 from actorkit._util.histogram import Histogram
 from actorkit.errors import JournalError, JournalFailed
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.direct_changes import ChangeChecks
@@ -19,6 +20,7 @@ from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.snapshot_audit import SnapshotAudit
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
 from actorkit.persistence.undo_policy import UndoPolicy
@@ -85,6 +87,14 @@ class Publisher(Protocol):
         """Set an entity's published value as of a durable version. ``None`` removes the value."""
         ...
 
+    def unread(self, pid: PersistenceId, /) -> None:
+        """Replay an entity to update the views. They may lack its last commit, or have a wrong value."""
+        ...
+
+    def distrust(self, entity_type: str, /) -> None:
+        """Use no checkpoints of a type's views, because their values may differ from a replay."""
+        ...
+
 
 @dataclass(kw_only=True, slots=True)
 class EntityServices:
@@ -99,6 +109,8 @@ class EntityServices:
     """The writer of each shard. They differ only between partitions."""
     key_reads: KeyReads
     snapshots: SnapshotWriter
+    snapshot_audit: SnapshotAudit
+    checks: ChangeChecks
     views: Publisher
     schemas: KnownSchemas
     features: JournalFeatures
@@ -113,7 +125,6 @@ class EntityServices:
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)
     undo: UndoPolicy = field(default_factory=UndoPolicy)
-    checks: ChangeChecks = field(default_factory=ChangeChecks)
     memory: MemoryUse
     on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
     """The functions to call when an append with messages, reminders or attachments is stored."""

@@ -7,12 +7,15 @@ of the type, so each kind of fault is logged once.
 A small state is encoded at once, by the command that makes a snapshot due. A large one takes many turns of the event
 loop, during which its entity goes on changing it. So it is *rebuilt*: a private copy is recovered from the journal.
 So is a state that a handler or a cache may have changed without an event.
+
+No snapshot keeps the order of a set. If the state's code may see that order, the rebuild is a *trial*: halfway through,
+it encodes and decodes its copy. If the result still equals the live state, the order has not mattered.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
@@ -25,8 +28,9 @@ from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.protocols import Store, StoredSnapshot
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.recovery import recover
-from actorkit.persistence.snapshots import OF_THE_TYPE, encode_large_snapshot, encode_snapshot
+from actorkit.persistence.recovery import Recovery, recover
+from actorkit.persistence.slices import decode_in_slices, encode_in_slices
+from actorkit.persistence.snapshots import OTHER_CODE, encode_large_snapshot, encode_snapshot
 
 _LOGGED_MAX: Final = 1_000
 """The maximum number of distinct snapshot faults that one process logs."""
@@ -78,6 +82,8 @@ class SnapshotWriter:
         self._rebuilds = PerPartition(store, lambda _: _SnapshotQueue())
         """Separate queues, so that small snapshots do not wait for large ones."""
         self._logged: set[tuple[str, str]] = set()
+        self.withheld: Counter[str] = Counter()
+        """The number of reasons for which a type gets no snapshots now, by its name."""
         self.saved = 0
         self.failed = 0
 
@@ -105,7 +111,12 @@ class SnapshotWriter:
         try:
             # Read this first: if the database is then restored from a backup, the snapshot matches no stored event.
             last = await self._store.read_stream(stream, after=sequence - 1, limit=1)
-            recovery = await recover(self._store, entity_type, stream, page_events=page_events, max_sequence=sequence)
+            start = None
+            if entity_type.code.set_order:
+                start = await self._restored_halfway(entity_type, stream, sequence, page_events)
+            recovery = await recover(
+                self._store, entity_type, stream, page_events=page_events, max_sequence=sequence, start=start
+            )
             if last and last[0].sequence == recovery.sequence == sequence:
                 on_replayed(recovery.state)
                 snapshot = await encode_large_snapshot(entity_type, last[0], recovery.state)
@@ -119,6 +130,28 @@ class SnapshotWriter:
             self._not_made(entity_type, stream, error)
         return None
 
+    async def _restored_halfway(
+        self, entity_type: EntityType, stream: str, sequence: int, page_events: int
+    ) -> Recovery | None:
+        """Return the state halfway between the last snapshot and ``sequence``, as a snapshot would restore it."""
+        stored = await self._store.load_snapshots(stream, max_sequence=sequence - 1, limit=1)
+        origin = await newest_origin(self._store, stream, sequence, None)
+        halfway = (max([origin, *(each.sequence for each in stored)]) + sequence) // 2
+        if not halfway:
+            return None
+        recovery = await recover(self._store, entity_type, stream, page_events=page_events, max_sequence=halfway)
+        pieces = await encode_in_slices(recovery.state, checks=True)
+        recovery.state = await decode_in_slices(b"".join(pieces), entity_type.state)
+        return recovery
+
+    def withhold(self, type: str) -> None:
+        """Make no further snapshots of a type, and drop those that are not stored yet."""
+        self.withheld[type] += 1
+        for queue in (*self._queues.all, *self._rebuilds.all):
+            for stream in [*queue.waiting, queue.saving]:
+                if stream.partition("/")[0] == type:
+                    self.discard(stream)
+
     def _not_made(self, entity_type: EntityType, stream: str, error: Exception) -> None:
         why = str(error) or repr(error)
         # Identify the fault by the field's name, because the value in the message differs between entities.
@@ -127,7 +160,7 @@ class SnapshotWriter:
 
     def ignored(self, entity_type: EntityType, stream: str, sequence: int, why: str) -> None:
         """Log that a stored snapshot was not used."""
-        if why not in OF_THE_TYPE or self._is_new(entity_type, why):
+        if why != OTHER_CODE or self._is_new(entity_type, why):
             _log.warning("entity.snapshot_ignored", entity=stream, sequence=sequence, why=why)
 
     def _is_new(self, entity_type: EntityType, fault: str) -> bool:
@@ -138,6 +171,8 @@ class SnapshotWriter:
 
     def save(self, snapshot: StoredSnapshot | Rebuild) -> None:
         """Queue a snapshot for storing. Its last event must already be durable."""
+        if self.withheld[snapshot.stream.partition("/")[0]]:
+            return
         queues = self._rebuilds if isinstance(snapshot, Rebuild) else self._queues
         queue = queues.of_stream(snapshot.stream)
         queue.waiting[snapshot.stream] = snapshot

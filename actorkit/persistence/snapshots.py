@@ -1,7 +1,7 @@
 """The encoding and validation of snapshots, which store an entity's state to shorten its recovery.
 
 A snapshot is used only if it gives the same state as replaying the events. A new snapshot is decoded again and compared
-with the state. Each snapshot carries a checksum, a hash of the code that built the state (``fingerprint``), and a hash
+with the state. Each snapshot carries a checksum, the identity of the code that built the state, and a hash
 of its last event. The event's hash reveals a journal that was restored from a backup and has diverged since. A snapshot
 that fails any check is ignored, and recovery uses an older one or replays all events.
 """
@@ -15,16 +15,12 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.journal.protocols import Append, NewEvent, Recorded, Store, StoredSnapshot
+from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_schemas import may_have_stored_zones
-from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices, unencodable
 from actorkit.persistence.state import State
-from actorkit.persistence.state_code import trusts_early_snapshot
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
-from actorkit.serialization.fingerprint import fingerprint
 from actorkit.serialization.values import has_more_parts
 
 _CHECKSUM_BYTES = 16
@@ -32,13 +28,10 @@ _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
 _LARGE_PARTS = 5_000
 _HASHED_BYTES = 2_000_000
-OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
+OTHER_CODE: Final = "made by other code: the state's class, or code or a value that it uses, has changed"
 """The logged reason for ignoring a snapshot after the code that builds the state has changed."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
 UNDECODABLE_SNAPSHOT: Final = "undecodable"
-_UNCHECKED: Final = "made by actorkit 0.4.0 or earlier, which may have lost a part of this kind of state"
-OF_THE_TYPE: Final = (OTHER_CODE, _UNCHECKED)
-"""The reasons that apply to all entities of a type."""
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
@@ -52,7 +45,7 @@ class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
     code: bytes
     state: bytes
     is_exact: bool = False
-    """True if the state was checked as plain data. Releases up to 0.4.0 neither write nor read this field."""
+    """Always written as true. Only release 0.5.0 reads it."""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -86,7 +79,7 @@ def encode_state(state: Any) -> bytes:
 def describe_round_trip_loss(state: Any, encoded: bytes) -> str | None:
     """Describe how the state decoded from ``encoded`` would differ from ``state``; ``None`` if it would not."""
     cls: Any = state.__class__
-    return find_use_of_set_order(cls) or find_difference(state, decoder_of(cls)(encoded))
+    return find_difference(state, decoder_of(cls)(encoded))
 
 
 def encode_snapshot(
@@ -102,7 +95,7 @@ def encode_snapshot(
         why = describe_round_trip_loss(state, encoded)
         if why is not None:
             raise ValueError(why)
-    body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded, True))
+    body = _encoder.encode(SnapshotBody(_FORMAT, event, entity_type.code.snapshot_identity, encoded, True))
     checksum = blake2b(body, digest_size=_CHECKSUM_BYTES).digest()
     return StoredSnapshot(stream, sequence, time_us, checksum + body)
 
@@ -117,12 +110,8 @@ def is_large(state: Any) -> bool:
 
 async def encode_large_snapshot(entity_type: EntityType, last: Recorded, state: Any) -> StoredSnapshot:
     """Like ``encode_snapshot``, but in slices. ``state`` is a private copy, and ``last`` is its last event."""
-    cls: Any = entity_type.state
-    why = find_use_of_set_order(cls)
-    if why is not None:
-        raise ValueError(why)
     pieces = await encode_in_slices(state, checks=entity_type.cls.__checks_snapshots__)
-    empty = _encoder.encode(SnapshotBody(_FORMAT, event_digest(last), fingerprint(entity_type.state), b"", True))
+    empty = _encoder.encode(SnapshotBody(_FORMAT, event_digest(last), entity_type.code.snapshot_identity, b"", True))
     # The empty state before the last byte has the header "bin 8", which becomes "bin 32" with the real length.
     pieces.insert(0, empty[:-3] + b"\xc6" + sum(map(len, pieces)).to_bytes(4))
     pieces.append(empty[-1:])
@@ -151,14 +140,8 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
     return state
 
 
-async def restore_in_slices(
-    entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None, store: Store | None = None
-) -> State | str:
-    """Like ``restore_state``, but lets the event loop run while a large snapshot is decoded.
-
-    In a rolling deploy, a node of 0.4.0 reads the events of newer ones without their time zones. Only the ``store``
-    shows whether that can have happened. Raises ``JournalError`` if it cannot be read.
-    """
+async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
+    """Like ``restore_state``, but lets the event loop run while a large snapshot is decoded."""
     body = memoryview(stored.payload)[_CHECKSUM_BYTES:]
     checksum = await _checksum([body[start : start + _HASHED_BYTES] for start in range(0, len(body), _HASHED_BYTES)])
     try:
@@ -168,8 +151,6 @@ async def restore_in_slices(
         state: State = await decode_in_slices(opened.state, entity_type.state)
     except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
-    if not opened.is_exact and store is not None and await may_have_stored_zones(store, entity_type):
-        return _UNCHECKED
     return state
 
 
@@ -182,12 +163,10 @@ def _open(
     opened = _decoder.decode(memoryview(stored.payload)[_CHECKSUM_BYTES:])
     if opened.format != _FORMAT:
         return "in another format"
-    if opened.code != fingerprint(entity_type.state):
+    if opened.code != entity_type.code.snapshot_identity:
         return OTHER_CODE
     if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
         return OTHER_HISTORY
-    if not opened.is_exact and not trusts_early_snapshot(entity_type, opened.state):
-        return _UNCHECKED
     return opened
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import ast
 import inspect
-from collections.abc import Callable, Iterator
-from textwrap import dedent
+from collections.abc import Callable
 from typing import Any, ClassVar, Protocol, TypeVar, cast, dataclass_transform
 
 import msgspec
 from msgspec import field
 
+from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event, added
 
@@ -37,6 +36,7 @@ class State(msgspec.Struct):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
+        note_loaded_files(cls.__module__)
         if not isinstance(cls.appliers, dict):
             raise DeclarationError(
                 f"{cls.__qualname__}.appliers would hide an attribute that actorkit uses. Rename the field."
@@ -83,37 +83,9 @@ def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E
 
 
 def _check(function: Callable[..., Any]) -> None:
-    """Raise ``DeclarationError`` if an ``@applies`` method is async, is a generator, or returns a value."""
+    """Raise ``DeclarationError`` if an ``@applies`` method is async, or is a generator."""
     name = getattr(function, "__qualname__", repr(function))
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise DeclarationError(
             f"{name} is an @applies method, which must run synchronously. Make it a plain def without yield."
         )
-    try:
-        tree = ast.parse(dedent(inspect.getsource(function)))
-    except (OSError, TypeError, SyntaxError, ValueError):
-        # Without the source, a returned value is detected only when the event is emitted.
-        return
-    if any(map(_returns_something, _statements(tree))):
-        raise DeclarationError(
-            f"{name} returns a value, which would be lost. An @applies method must change the state in place and "
-            "return None."
-        )
-
-
-def _returns_something(node: ast.AST) -> bool:
-    return isinstance(node, ast.Return) and not (
-        node.value is None or (isinstance(node.value, ast.Constant) and node.value.value is None)
-    )
-
-
-def _statements(tree: ast.Module) -> Iterator[ast.AST]:
-    """Yield the AST nodes in the body of the function in ``tree``, without entering nested functions or classes."""
-    left: list[ast.AST] = [
-        statement for function in tree.body if isinstance(function, ast.FunctionDef) for statement in function.body
-    ]
-    while left:
-        node = left.pop()
-        yield node
-        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda | ast.ClassDef):
-            left += ast.iter_child_nodes(node)

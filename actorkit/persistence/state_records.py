@@ -215,7 +215,11 @@ class StateType(EntityType):
             if self.state_encoding.encode(state) == before:
                 return
             original = self.state_encoding.decode(before)
-            if find_difference(_without_defaults(state), _without_defaults(original)) is None:
+            # A private field may be a cache, which the caller then discards.
+            if (
+                find_difference(_without_defaults(state), _without_defaults(original), skips_private_fields=True)
+                is None
+            ):
                 return
         except _UNENCODABLE:
             pass

@@ -9,13 +9,11 @@ from typing import Any
 
 import structlog
 
+from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
+from actorkit.analysis.set_order import find_use_of_set_order
+from actorkit.analysis.state_code import survives_pickling
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.hidden_values import find_hidden_value, may_hide_values
-from actorkit.persistence.set_order import find_use_of_set_order
-from actorkit.persistence.state_code import survives_pickling
-from actorkit.persistence.undo.log import UndoLog
-from actorkit.persistence.undo.ordering import may_see_order
-from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
+from actorkit.persistence.undo_log import UndoLog
 
 _CALLS_THAT_COPY = 100
 """After a rollback that needed the copy of a large container, this many calls of the type may make such copies.
@@ -34,7 +32,6 @@ class UndoPolicy:
         """The entity type and the name of each command that has raised an exception after it emitted."""
         self.irreversible: set[EntityType] = set()
         """The entity types whose logs have been incomplete."""
-        self._obstacles: dict[tuple[EntityType, str], str] = {}
         self._copies_left: Counter[EntityType] = Counter()
         self._reported: set[tuple[EntityType, str]] = set()
 
@@ -46,19 +43,8 @@ class UndoPolicy:
         log = UndoLog(state, copies_large=copies_large)
         log.unordered_field = partial(_unordered_field, entity_type, state)
         for name in handlers:
-            obstacle = self._obstacles.get((entity_type, name))
-            if obstacle is None and name in entity_type.by_stored_name:
-                obstacle = self._obstacles[entity_type, name] = _obstacle(entity_type, name)
-            log.why_incomplete = log.why_incomplete or obstacle or ""
+            log.why_incomplete = log.why_incomplete or entity_type.code.obstacles.get(name, "")
         return log
-
-    def may_change_directly(self, entity_type: EntityType, handler: str) -> bool:
-        """Return True if a handler may change the state without an event."""
-        if handler not in entity_type.by_stored_name:
-            return False
-        if (entity_type, handler) not in self._obstacles:
-            self._obstacles[entity_type, handler] = _obstacle(entity_type, handler)
-        return bool(self._obstacles[entity_type, handler])
 
     def undo(self, entity_type: EntityType, log: UndoLog) -> bool:
         """Reverse a call's changes. Return False if the state must be restored in another way."""
@@ -83,28 +69,13 @@ class UndoPolicy:
 def is_exact_copy(state: Any) -> bool:
     """Return whether a state that was unpickled is certain to behave as its original did."""
     cls: Any = state.__class__
-    if find_use_of_set_order(cls) is not None or not survives_pickling(cls):
+    if find_use_of_set_order(cls)[0] or not survives_pickling(cls):
         return False
     return find_hidden_value(state) is None
 
 
 def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:
     field: str = next((name for name in state.__struct_fields__ if getattr(state, name) is target), "")
-    if not field or may_see_order(entity_type, field):
+    if field not in entity_type.code.used_by_key:
         return ""
     return field
-
-
-def _obstacle(entity_type: EntityType, name: str) -> str:
-    cls: Any = entity_type.cls
-    state: Any = entity_type.state
-    why = find_use_of_set_order(state)
-    if why is not None:
-        return f"ran on a state in which {why}"
-    for each in classes_in(state):
-        if changes_implicitly(each, state):
-            return f"uses {each.__qualname__}, whose properties or special methods have side effects"
-    for function in (entity_type.functions[name], *(view.function for view in entity_type.published.values())):
-        if may_change(function, cls, state):
-            return f"runs {cls.__qualname__}.{function.__name__}, which may change the state without an event"
-    return ""

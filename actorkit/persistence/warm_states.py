@@ -92,6 +92,11 @@ class WarmStates:
             load.limit.reschedule(self._services.loop.time())
         self._forget(load)
 
+    def discard_type(self, type: str) -> None:
+        for load in list(self._begun.values()):
+            if load.entity_type.name == type:
+                self.discard(load.stream)
+
     async def take(self, entity: Entity) -> Recovery | None:
         """Return the state from which an activation can continue, if there is one. Raises ``JournalError``."""
         stream = entity.stream

@@ -9,17 +9,15 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Final
 
-from actorkit.persistence.events import Event
-from actorkit.persistence.state import State
+from actorkit.analysis.identity import identity_of_handler
 from actorkit.persistence.stream_starts import Deleted
-from actorkit.projection.events import EventHandler, Sources
+from actorkit.projection.events import Sources
 from actorkit.projection.kept import CODE, LISTS_SKIPPED
-from actorkit.serialization.fingerprint import CodeWalk
 
-_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
-"""Hashes of bytecode are comparable within one version of Python."""
+_KIND: Final = f"s{sys.version_info.major}.{sys.version_info.minor}"
+"""Hashes are comparable within one version of Python. Release 0.5.0 hashed bytecode, and its marks lack the ``s``."""
 
 
 class HandlerCode:
@@ -30,10 +28,11 @@ class HandlerCode:
         """``type/event`` for each handler, and ``type/event.field`` for each field that its code names."""
         self._hashes: dict[str, str] = {}
         for name, event, versioned, handler in sources.handled:
-            walk = _HandlerWalk(sources.declared, event, versioned, handler)
-            self._hashes[name] = walk.digest()[:4].hex()
+            functions = handler.function, handler.when, *handler.children
+            identity = identity_of_handler(sources.declared, event, versioned, functions)
+            self._hashes[name] = identity.digest[:4].hex()
             fields = zip(event.__struct_fields__, event.__struct_encode_fields__, strict=True)
-            self.needs |= {f"{name}.{stored}" for attribute, stored in fields if walk.reads(attribute)}
+            self.needs |= {f"{name}.{stored}" for attribute, stored in fields if attribute in identity.attributes}
 
     def missing_marks(self, stored: Collection[str]) -> set[str]:
         """Returns the marks to add to a state row's ``events``. Two for a handler are enough to show a change."""
@@ -42,7 +41,7 @@ class HandlerCode:
         may_have_skipped = LISTS_SKIPPED not in stored and any(not each.startswith("!") for each in stored)
         marks: set[str] = set()
         for name, digest in self._hashes.items():
-            key = f"{CODE}{_PYTHON}:{name}"
+            key = f"{CODE}{_KIND}:{name}"
             if counts[key] < 2:
                 marks.add(f"{key}:{digest}")
             is_added = name not in stored and not counts[key] and not name.endswith(f"/{Deleted.event_name}")
@@ -64,27 +63,3 @@ def changed_handlers(name: str, version: int, stored: Collection[str]) -> str:
 
 def _count_hashes(stored: Collection[str]) -> Counter[str]:
     return Counter(each.rpartition(":")[0] for each in stored if each.startswith(CODE))
-
-
-class _HandlerWalk(CodeWalk):
-    """Hashes one handler with the code that it uses. Other events, and fields that it does not read, do not count."""
-
-    def __init__(self, declared: type[Any], event: type[Any], stored: type[Event], handler: EventHandler) -> None:
-        # The walk begins at a state, whose module decides which code is the user's. A projection has none.
-        super().__init__(type("NoState", (), {"appliers": {}, "__module__": declared.__module__}))
-        self._listed_events = getattr(handler.function, "on_events", None)
-        self._visit(declared, event, stored.event_upcasters, handler.function)
-
-    def reads(self, attribute: str) -> bool:
-        return attribute in self._names
-
-    def _describe(self, obj: Any) -> None:
-        if obj is not self._listed_events:
-            super()._describe(obj)
-
-    def _class(self, cls: type[Any]) -> None:
-        if issubclass(cls, Event | State) and self._is_own(cls.__module__):
-            self._visit(*cls.__bases__)
-            self._add_namespace(vars(cls))
-        else:
-            super()._class(cls)

@@ -166,6 +166,11 @@ class Health:
         self._reported = ""
         self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
 
+    def read_code(self) -> None:
+        """Hash the handlers. Call it before any of them runs, because one may fill a cache that another reads."""
+        if self._output.telling is None:
+            _ = self._code
+
     @cached_property
     def _code(self) -> HandlerCode:
         return HandlerCode(self._output.sources)

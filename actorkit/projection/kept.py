@@ -50,7 +50,7 @@ SKIPPED: Final = "!skipped:"
 LISTS_SKIPPED: Final = "!lists-skipped"
 """Among the ``events`` of a version that has had ``SKIPPED`` marks from its first event on."""
 CODE: Final = "!code:"
-"""Among the ``events`` of a version, followed by ``python:event:hash`` for a handler that has run it."""
+"""Among the ``events`` of a version, followed by ``kind:event:hash`` for a handler that has run it."""
 SHOWN_BY_NODE: Final = "!shown-by-node"
 """Among the ``events`` of a version that a node has last switched the views to, rather than a separate process."""
 CURSOR: Final = sa.Table(

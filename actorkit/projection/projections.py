@@ -133,6 +133,9 @@ class Projections:
             if self._store is not None and (maintenance := parts_of(self._store).maintenance) is not None:
                 await maintenance.find()
                 await self._store.open(None)
+            for projector in self._projectors.values():
+                projector.health.read_code()
+                await asyncio.sleep(0)
             await self._prepare()
             opened.push_async_callback(self._close_projectors)
             with detached():

@@ -73,7 +73,7 @@ class Replayer:
         for snapshot in await self._store.load_snapshots(stream, max_sequence=version):
             if snapshot.sequence > (start if key is None else key.sequence):
                 event = await event_at(self._store, stream, snapshot.sequence)
-                state = await restore_in_slices(entity_type, snapshot, event, self._store)
+                state = await restore_in_slices(entity_type, snapshot, event)
                 if not isinstance(state, str):
                     return Recovery(state, snapshot.sequence, size_bytes=len(snapshot.payload))
         if key is not None:

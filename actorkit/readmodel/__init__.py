@@ -29,7 +29,7 @@ Recovery:
 - ``catching_up``: decides what a shard's new owner must read from the journal.
 - ``following``: has it read the views that another node's program lacks. ``followed_states`` is its cache.
 - ``missing``: the values that cannot be computed or decoded.
-- ``audit``: reports a view that holds values which this node would not compute.
+- ``audit``: replaces values that this node would not compute. ``repair``: replays a type's entities for that.
 - ``journal_reader``: replays entities to compute their published values.
 - ``checkpoint_writer`` and ``checkpoint_loader``: store each shard's values, and load them in a cold start.
   ``checkpoint_rows`` has their stored form, and ``checkpoint_views`` selects the views that are safe to store.

@@ -78,7 +78,7 @@ class CheckpointLoader:
             return
         restored = 0
         with self._rows.tolerating_errors():
-            distrusted = await self._rows.distrusted() | self._views.unfit_to_load()
+            distrusted = await self._rows.distrusted() | await self._views.unfit()
             if not self._views.without(distrusted):
                 return
             for first in range(0, len(shards), _SHARDS_AT_ONCE):

@@ -3,57 +3,45 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from functools import cached_property
 
 import structlog
 
+from actorkit._util.strain import end_slice
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.state_code import may_change_without_events, uses_other_packages
 from actorkit.readmodel.tables import Tables
-from actorkit.serialization.view_inputs import ViewInputs
 
 _log = structlog.get_logger("actorkit.readmodel")
+_VIEWS_IN_A_TURN = 10
 
 
 class CheckpointViews:
-    """Names views by their key prefixes. It inspects the handlers on first use, which a small journal avoids."""
+    """Names views by their key prefixes."""
 
-    def __init__(self, types: Iterable[EntityType], tables: Tables, findings: Collection[str]) -> None:
-        """``findings`` is a live collection of the views in which the audit has found a wrong value."""
+    def __init__(self, types: Iterable[EntityType], tables: Tables, doubted: Collection[str]) -> None:
+        """``doubted`` is a live collection of the views that have been seen to depend on more than the events."""
         # If retention removes a stream with its deletion, the log cannot show that a stored value is outdated.
-        self._types = [each for each in types if each.cls.__keep__ is None or each.cls.__keeps_deletion__]
-        self._tables = tables
-        self._findings = findings
-        self._earlier_strays = {table.prefix: table.published.strays for table in tables}
-        self.by_type = {each.name: {tables.prefix(each.name, name) for name in each.published} for each in self._types}
+        types = [each for each in types if each.cls.__keep__ is None or each.cls.__keeps_deletion__]
+        self.doubted = doubted
+        self._identities = {table.prefix: table.published.code for table in tables}
+        self.by_type = {each.name: {tables.prefix(each.name, name) for name in each.published} for each in types}
 
-    def unfit_to_load(self) -> set[str]:
+    async def unfit(self) -> set[str]:
         """Return the views for which this node may compute other values than their identity stands for."""
-        return {prefix for prefix, inputs in self._inputs.items() if inputs.uncovered or inputs.have_changed()}
-
-    def strayed(self) -> set[str]:
-        """Return the views of which this node has computed a value under another setting, however briefly."""
-        return {table.prefix for table in self._tables if table.published.strays > self._earlier_strays[table.prefix]}
-
-    def unfit_to_store(self) -> set[str]:
-        """Return those views, and the views whose live values may differ from a replay."""
-        unfit = self.unfit_to_load().union(self._findings, self.strayed())
-        for entity_type in self._types:
-            if may_change_without_events(entity_type) or uses_other_packages(entity_type):
-                unfit |= self.by_type[entity_type.name]
-        return unfit
+        unfit: set[str] = set()
+        for number, (prefix, identity) in enumerate(self._identities.items(), 1):
+            if identity.uncovered or identity.has_changed():
+                unfit.add(prefix)
+            if number % _VIEWS_IN_A_TURN == 0:
+                await end_slice()
+        return unfit.union(self.doubted)
 
     def without(self, unfit: set[str]) -> tuple[str, ...]:
         """Return the views of the types that have no unfit one. A replay computes all views of a type anyway."""
         return tuple(sorted(view for views in self.by_type.values() if not views & unfit for view in views))
 
     def log_unused(self, views: set[str]) -> None:
-        for view in sorted(views & self._inputs.keys()):
-            why = "A node has seen a changed variable, a wrong value, or a handler that may change the state."
-            if self._inputs[view].uncovered:
-                why = f"The view's code uses {self._inputs[view].uncovered}."
+        for view in sorted(views & self._identities.keys()):
+            why = "A node has seen a changed variable, a wrong value, or a direct change of the state."
+            if self._identities[view].uncovered:
+                why = f"The view's code uses {self._identities[view].uncovered}."
             _log.info("readmodel.checkpoint_unused", view=view.partition("@")[0], why=why)
-
-    @cached_property
-    def _inputs(self) -> dict[str, ViewInputs]:
-        return {table.prefix: table.published.inputs() for table in self._tables}

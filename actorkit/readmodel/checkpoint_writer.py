@@ -72,8 +72,8 @@ class CheckpointWriter:
         """Run forever for the shards of one partition. Raises ``JournalFailed``."""
         while True:
             await asyncio.sleep(_INTERVAL_S)
-            # A stray value can outlive this node on its peers, until the journal is large enough.
-            if not self._rows.are_worthwhile(self._records()) and not self._views.strayed():
+            # A wrong value can outlive this node on its peers, until the journal is large enough.
+            if not self._rows.are_worthwhile(self._records()) and not self._views.doubted:
                 # The known size changes only with the positions. In tests on virtual time, that is once a day.
                 if self._position_s > _INTERVAL_S:
                     await asyncio.sleep(self._position_s - _INTERVAL_S)
@@ -92,7 +92,7 @@ class CheckpointWriter:
 
     async def finish(self) -> None:
         """Store the last changes, unless another node still owns shards. Call it after the node has left."""
-        if not self._has_long_history() and not self._views.strayed():
+        if not self._has_long_history() and not self._views.doubted:
             return
         shards = range(self._store.shards)
         with suppress(JournalFailed), self._rows.tolerating_errors():
@@ -148,7 +148,7 @@ class CheckpointWriter:
 
     async def _record_distrust(self) -> None:
         """Tell all nodes which views are unfit. Leaving them out would not do, because peers inherit their values."""
-        unfit = self._views.unfit_to_store()
+        unfit = await self._views.unfit()
         if self._distrusted is not None and unfit <= self._distrusted:
             return
         await self._rows.distrust(unfit)

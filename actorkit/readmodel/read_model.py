@@ -44,6 +44,7 @@ from actorkit.readmodel.following import Following
 from actorkit.readmodel.guards import Connection
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.missing import Missing, placeholder
+from actorkit.readmodel.repair import ViewRepair
 from actorkit.readmodel.replicator import OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters, Tables, ViewTable
@@ -100,7 +101,6 @@ class ReadModel:
         self._awaiting_copy: set[int] = set()
         """The acquired shards whose document has not begun, because a peer may still send the previous one."""
         self._missing = Missing(self.tables, store.shards)
-        self.audit = ViewAudit(store, self.tables, lambda shard: self.replicator.catalog.replica(shard))
         self._outages = Outages(store)
         self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
         self._lacked_partition = False
@@ -129,6 +129,15 @@ class ReadModel:
                 is_serving=lambda: self._was_ready,
                 pause_s=strain.pause_s,
             ),
+        )
+        self._repair = ViewRepair(self._readers.all, self._owned, shards=store.shards, strain=strain, fatal=fatal)
+        self.audit = ViewAudit(
+            store,
+            self.tables,
+            self._repair,
+            replica=lambda shard: self.replicator.catalog.replica(shard),
+            owned=self._owned,
+            show=self._show,
         )
 
     # ------------------------------------------------------------------------------------------------------ life cycle
@@ -198,7 +207,7 @@ class ReadModel:
         store = self._store
         catalog = self.replicator.catalog
         rows = CheckpointRows(store, self._clock)
-        views = CheckpointViews(self._types.values(), self.tables, self.audit.findings)
+        views = CheckpointViews(self._types.values(), self.tables, self.audit.doubted)
         self._checkpoints = CheckpointWriter(
             store,
             rows,
@@ -237,6 +246,7 @@ class ReadModel:
 
     async def stop(self) -> None:
         await self._tasks.close()
+        await self._repair.stop()
         for each in self._catching_up.all:
             await each.stop()
         await self.replicator.stop()
@@ -256,7 +266,7 @@ class ReadModel:
             table.values,
             f"{entity_type.name}.{published.name}",
             partial(check_loop, self._loop),
-            incomplete=partial(self._why_incomplete, table.prefix),
+            incomplete=partial(self._why_incomplete, table),
             look_up=partial(self._look_up, entity_type.name),
             caught_up=partial(self._wait_for_writes, entity_type.name, table),
             partly_caught_up=partial(self._wait_for_writes, entity_type.name, table, is_partial=True),
@@ -384,7 +394,7 @@ class ReadModel:
         """Return whether the views have the values of a shard, as of a known time."""
         return self.replicator.catalog.age_s(shard, self._clock.lease_s()) < _UNKNOWN
 
-    def _why_incomplete(self, prefix: str) -> str | None:
+    def _why_incomplete(self, table: ViewTable) -> str | None:
         if self._is_reloading or self.replicator.catalog.is_reloading:
             return "The journal may have lost its newest events, and the view is being read again."
         if (reason := self.not_ready) is not None:
@@ -392,12 +402,12 @@ class ReadModel:
             return f"The node {state}: {reason}"
         if self._missing.needs_replays:
             return "The node is replaying entities whose values it could not decode."
-        if skipped := self._missing.skipped(prefix):
+        if skipped := self._missing.skipped(table.prefix):
             return (
                 f"The values of {len(skipped)} entities, such as {min(map(str, skipped))}, cannot be computed or "
                 "decoded. See readmodel.stream_skipped in the log."
             )
-        return self.audit.findings.get(prefix)
+        return self.audit.why_wrong(table)
 
     @property
     def skipped(self) -> int:
@@ -441,6 +451,27 @@ class ReadModel:
         else:
             self.audit.compare(shard, table, id, value_version, shown)
 
+    def _show(self, shard: int, table: ViewTable, id: str, value_version: int, shown: Shown | None) -> None:
+        """Replace a value by one with a higher value version."""
+        payload = b""
+        if shown is not None:
+            payload = shown.data
+        if shard in self._awaiting_copy:
+            self._begin(shard)
+        self._publish_encoded(shard, {table.prefix + id: versioned(value_version, payload)})
+
+    def distrust(self, type: str) -> None:
+        """Use no checkpoints of a type's views, because their values may differ from a replay."""
+        if type in self._types:
+            self.audit.doubted.update(self.tables.prefix(type, name) for name in self._types[type].published)
+
+    def repair(self, type: str) -> None:
+        """Compute a type's views again, because they may have come from wrong snapshots."""
+        if type in self._types:
+            self.distrust(type)
+            self._followed_states.clear()
+            self._repair.request(type, again=True)
+
     def _publish_encoded(self, shard: int, values: Mapping[str, bytes]) -> None:
         for key, data in values.items():
             self.replicator.published(shard, key, data)
@@ -471,6 +502,7 @@ class ReadModel:
         if catalog.followed:
             for following in self._following:
                 following.wake()
+        self._repair.tick()
         self._followed_states.expire()
         for table in self.tables:
             table.values.sweep()
@@ -524,7 +556,7 @@ class ReadModel:
         self.replicator.released()
 
     def unread(self, pid: PersistenceId) -> None:
-        """Replay an entity whose recovery failed, because the views may lack its last commit."""
+        """Replay an entity whose recovery failed or whose state was wrong, because the views may not show it."""
         if pid.type in self._types:
             self._catching_up.of_stream(str(pid)).read_entity(str(pid))
 
@@ -563,6 +595,9 @@ class ReadModel:
         is_source = self._is_reading(shard) and (shard in self._owned or prefix in replica.lacking)
         if shown is None or is_source or prefix + pid.id in replica.entries:
             self.publish(shard, pid.type, view, pid.id, sequence, shown)
+        elif self._repair.is_due(pid.type, shard):
+            # The entity has wrongly had no value, or is gone. A read as the shard's owner tells which.
+            self._catching_up.of_shard(shard).read_entity(str(pid), in_group=True)
 
     def skip(self, pid: PersistenceId, view: str, sequence: int) -> None:
         prefix = self.tables.prefix(pid.type, view)
@@ -579,7 +614,7 @@ class ReadModel:
         self._catching_up.of_shard(shard).forget(shard)
         self._followed_states.clear()
         self._missing.forget(shard)
-        self.audit.findings.clear()
+        self._repair.abandon()
         for values, id in self.tables.located(keys):
             values.doubt(id)
 
@@ -600,7 +635,7 @@ class ReadModel:
             each.forget()
         self._followed_states.clear()
         self._missing.forget()
-        self.audit.findings.clear()
+        self._repair.abandon()
         self.replicator.forget()
         for table in self.tables:
             table.values.begin_reload()

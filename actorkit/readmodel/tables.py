@@ -57,6 +57,11 @@ class ViewTable(NamedTuple):
     """The prefix of this view's keys when they are sent between nodes: ``type/view@identity/``."""
     decode: Callable[[bytes], Any]
 
+    @property
+    def type(self) -> str:
+        """The name of the entity type."""
+        return self.prefix.partition("/")[0]
+
 
 class Tables:
     """The ``ViewTable`` of each ``@published`` method that this program declares."""
@@ -91,7 +96,7 @@ class Tables:
     @property
     def description(self) -> str:
         """The hash of all views, followed by a short hash of each. Other nodes pass it to ``learn``."""
-        return " ".join([str(self.views), *sorted(map(_short_hash, self))])
+        return " ".join([str(self.views), *sorted(map(short_hash, self))])
 
     def learn(self, description: str) -> None:
         """Remember which of this program's views another program lacks."""
@@ -99,7 +104,7 @@ class Tables:
         if int(views) not in self._lacking:
             if len(self._lacking) >= _PROGRAMS_MAX:
                 del self._lacking[next(iter(self._lacking))]
-            self._lacking[int(views)] = [table.prefix for table in self if _short_hash(table) not in hashes]
+            self._lacking[int(views)] = [table.prefix for table in self if short_hash(table) not in hashes]
 
     def lacking(self, views: int) -> Collection[str]:
         """Return the key prefixes of the views that the program with this hash lacks: all, if it is unknown."""
@@ -178,5 +183,6 @@ def without_identity(key: str) -> str:
     return f"{type}/{view.partition('@')[0]}/{id}"
 
 
-def _short_hash(table: ViewTable) -> str:
+def short_hash(table: ViewTable) -> str:
+    """Return the name by which other nodes know a view with this identity."""
     return blake2b(table.prefix.encode(), digest_size=5).hexdigest()

@@ -31,9 +31,4 @@ Changes of the code:
 - ``exchange``: checks and converts an argument, reply or presence value that another release has written.
 - ``marks``: the keys that ``exchange`` adds to such a value.
 - ``call_schemas``: compares the types that two releases declare for a call.
-- ``rejections``: notices a renamed attribute of a rejection.
-- ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.
-- ``implicit_uses``: finds for it what code uses without naming it.
-- ``view_inputs``: decides whether a view's fingerprint covers all that its values depend on.
-- ``counters``: finds for it the statements that only count.
 """

@@ -31,8 +31,9 @@ class Difference(ValueError):
 class Comparison:
     """Compares one value with its copy, at once or part by part."""
 
-    def __init__(self, *, only_public: bool = False) -> None:
+    def __init__(self, *, only_public: bool = False, skips_private_fields: bool = False) -> None:
         """With ``only_public``, it skips caches, private attributes beside the fields, and what is not plain."""
+        self._skips_private_fields = skips_private_fields
         self._only_public = only_public
         self._paths: dict[int, str] = {}
         """The path of each of the value's objects that has an identity, by its ``id()``."""
@@ -61,6 +62,8 @@ class Comparison:
                 for cls, some, others in self._pairs(path, originals, copies):
                     for pattern, inner, inner_copies, is_stored in self._inside(cls, some, others):
                         inner_path = plain.path_of(pattern, path)
+                        if self._skips_private_fields and plain.is_private(pattern):
+                            continue
                         if is_stored:
                             pending.append((inner_path, inner, inner_copies, attribute))
                         elif not (self._only_public and plain.is_private(pattern)):
@@ -147,10 +150,12 @@ def not_a_field(path: str) -> Difference:
     return Difference(f"{path} is not a field, so it is not stored. Make it a field, or a property without a cache")
 
 
-def find_difference(original: Any, copy: Any, *, only_public: bool = False) -> str | None:
+def find_difference(
+    original: Any, copy: Any, *, only_public: bool = False, skips_private_fields: bool = False
+) -> str | None:
     """Describe how a copy differs from its original, or return ``None`` if they are the same."""
     try:
-        Comparison(only_public=only_public).check("", original, copy)
+        Comparison(only_public=only_public, skips_private_fields=skips_private_fields).check("", original, copy)
     except Difference as difference:
         return str(difference)
     return None

@@ -19,6 +19,7 @@ Calls:
 - ``transit``: estimates how long those calls have waited on their way.
 - ``shedding``: lets new work wait on a busy node (``pace``, ``in_flight``), and refuses it in overload.
 - ``interfaces``: refuses a start beside a node whose calls have incompatible types.
+- ``identities``: names a value in which two nodes of one release differ.
 - ``messages``: the messages between regions.
 
 Entities:

@@ -123,6 +123,13 @@ class Entities:
     def all_idle(self) -> bool:
         return not any(part.queue for part in self._partitions) and all(entity.idle for entity in self.here.values())
 
+    def doubt_states(self, type: str) -> None:
+        """Make each entity of a type recover its state before its next call."""
+        for entity in self.here.values():
+            if entity.pid.type == type:
+                entity.doubt_state()
+        self.warm_states.discard_type(type)
+
     def slowest_to_recover(self, shard: Shard, limit: int) -> list[Entity]:
         """Return the shard's active entities that are large or have many events, the slowest first."""
         large = [entity for entity in self._by_shard[shard].values() if _recovery_bytes(entity) >= _LARGE_BYTES]

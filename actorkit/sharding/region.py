@@ -21,6 +21,7 @@ from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit._util.strain import Strain
 from actorkit._util.tasks import Tasks
+from actorkit.analysis.entities import read_code
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
@@ -33,6 +34,7 @@ from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.key_reads import KeyReads
@@ -40,6 +42,7 @@ from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.messages import DELIVERY
 from actorkit.persistence.services import Counters, EntityServices, MemoryUse, Publisher, id_source
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.snapshot_audit import SnapshotAudit
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
@@ -83,8 +86,8 @@ class Views(Publisher, Protocol):
         """Stop updating the views from the log of a shard that this node has lost or given up."""
         ...
 
-    def unread(self, pid: PersistenceId, /) -> None:
-        """Replay an entity to update the views. Its recovery has failed, so they may lack its last commit."""
+    def repair(self, entity_type: str, /) -> None:
+        """Compute a type's views again, because they may have come from wrong snapshots."""
         ...
 
 
@@ -189,6 +192,10 @@ class Region:
             writers=writers_by_shard(writer, store.shards),
             key_reads=KeyReads(store, self.tasks.begin),
             snapshots=snapshots,
+            snapshot_audit=SnapshotAudit(
+                store, snapshots, strain=strain, begin_task=self.tasks.begin, recover_all=self._recover_all
+            ),
+            checks=ChangeChecks(self._loop, views.distrust),
             views=views,
             schemas=schemas,
             features=features,
@@ -335,10 +342,15 @@ class Region:
         self.shedder.close()
         self.memory.close()
         self._holds.close()
+        self.services.checks.close()
         await self.tasks.close()
         self._deadlines.close()
         await self.leases.stop()
         self.router.close()
+
+    def _recover_all(self, type: str) -> None:
+        self.memory.doubt_states(type)
+        self._views.repair(type)
 
     def _crashed(self, task: str, error: BaseException) -> None:
         if not isinstance(error, JournalFailed):
@@ -542,7 +554,7 @@ class Region:
     def is_active(self, pid: PersistenceId) -> bool | None:
         """Return whether the entity is active on this node, or ``None`` while its state is being recovered."""
         entity = self.memory.here.get(pid)
-        if entity is None:
+        if entity is None or entity.is_damaged:
             return False
         if entity.state is None:
             return None
@@ -645,12 +657,21 @@ class Region:
         entity_type = entity_type_of(cls)
         if entity_type.name not in self._types:
             self.services.schemas.admit(entity_type)
+            if not self._cluster.myself.client:
+                self._read_code(entity_type)
             if cls.__hides__:
                 hidden = sorted(cls.__hides__)
                 _log.warning("entity.hides_members", type=entity_type.name, names=hidden, action="Rename them.")
             for registered in self._on_registered:
                 registered(entity_type)
         return _enter(self._types, entity_type)
+
+    def _read_code(self, entity_type: EntityType) -> None:
+        """The node has read the code before it joined, unless the class was defined later."""
+        code = read_code(entity_type)
+        if code.takes_by_order:
+            hint = "No snapshot keeps that order. Use sorted(...) or min(...) there, or a list or a dict."
+            _log.warning("entity.set_order", type=entity_type.name, why=code.set_order, hint=hint)
 
     def known(self, name: str) -> EntityType:
         """Return the entity type with this stored name. All classes that the program has defined are searched.

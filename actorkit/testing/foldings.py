@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Sequence
 from typing import Any, Final
 
+from actorkit.analysis.set_order import find_use_of_set_order
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
@@ -55,7 +56,14 @@ def _differing_field(one: Any, other: Any) -> str:
     return (find_difference(one, other, only_public=True) or "").partition(" is ")[0]
 
 
-def check_foldings(entity_type: EntityType, stream: str, history: Sequence[StoredEvent], live: Any, call: str) -> Any:
+def _changed_field(state: Any, live: Any) -> str:
+    """The path of a change that a handler has made, or "". A private field may be a cache too."""
+    return (find_difference(state, live, only_public=True, skips_private_fields=True) or "").partition(" is ")[0]
+
+
+def check_foldings(
+    entity_type: EntityType, stream: str, history: Sequence[StoredEvent], live: Any, call: str, *, writes: bool = True
+) -> Any:
     """The state that the history gives; ``live`` is what memory holds after ``call`` (``None``: it is thrown away).
 
     Raises ``AssertionError`` where the two differ, or where two foldings of the same history do.
@@ -65,20 +73,24 @@ def check_foldings(entity_type: EntityType, stream: str, history: Sequence[Store
     encoded = encoded_state(entity_type, state)
     if _differing_field(state, again):
         raise AssertionError(_impure(entity_type, stream, history, state, again))
-    if live is not None and _differing_field(state, live):
+    if live is not None and _changed_field(state, live):
         # A value of the wrong type is the more precise error.
         encoded_state(entity_type, live)
         raise AssertionError(
             f"{stream}, {call}: the state in memory differs from the state that the events give, so the difference "
-            f"in {_differing_field(state, live)} will be lost at the next recovery. Only @applies methods may change "
+            f"in {_changed_field(state, live)} will be lost at the next recovery. Only @applies methods may change "
             "the state, and they may depend only "
             f"on the state and the event.\n{indented(differences('the events give', state, 'in memory is', live))}"
         )
-    if live is not None:
+    if live is not None and writes:
         path = (find_difference(state, live) or "").partition(" is ")[0]
         if is_private(path) and find_difference(state, again) is None:
             text = f"{stream}, {call} changed {path} without an event. Unless it is a cache, emit an event instead."
             warnings.warn(text, stacklevel=_CALLER)
+    cls: Any = entity_type.state
+    place, takes_by_order = find_use_of_set_order(cls)
+    if takes_by_order:
+        warnings.warn(f"{place}, and no snapshot keeps that order. Use sorted(...) or min(...).", stacklevel=_CALLER)
     why = describe_round_trip_loss(state, encoded)
     if why is not None:
         text = (

@@ -220,7 +220,8 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
         # The handler's wrapper has already checked that the state in memory is the stored one.
         state = fold(entity.entity_type, entity.stream, after.history)
     else:
-        state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call))
+        writes = call.handler.kind.writes
+        state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call), writes=writes)
     after = msgspec.structs.replace(after, ids=tuple(entity.ids), ids_made=entity.ids_made)
     return Rehearsed(decision=decision, state=state, actor=actor, after=after)
 

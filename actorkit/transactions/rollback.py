@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo_log import UndoLog
 
 _COPIED_MAX_BYTES: Final = 100_000
 """A larger state is not copied, because copying costs every transaction, and recovering costs only the aborted ones."""

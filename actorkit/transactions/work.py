@@ -162,7 +162,7 @@ class Work:
             # All events that the queries have seen are stored, and will never be undone.
             return False
         requests = self._hop.stops[0].requests
-        return any(entity.services.undo.may_change_directly(entity.entity_type, each.handler) for each in requests)
+        return any(each.handler in entity.entity_type.code.obstacles for each in requests)
 
     def _run_handler(self, request: Request) -> CallError | None:
         """Run one call. Return its error, or leave its serialized reply in the decision."""

@@ -11,9 +11,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
+from unittest.mock import patch
 
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import WRITES
+from actorkit.persistence import direct_changes
 from actorkit.testing import ActorSystems
 from tests.costs.scenarios import Scenario, Tally
 
@@ -98,5 +100,7 @@ def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
             "bytes": await stored_bytes(journal) - bytes_before,
         }
 
-    costs = systems.run(perform())
+    # The costs matter on a busy node, which has no time to watch calls for direct changes. On virtual time it has.
+    with patch.multiple(direct_changes, _SAVED_MAX_S=1e-6, _SHARE=1e-12):
+        costs = systems.run(perform())
     return {kind: {name: count / scenario.counted for name, count in each.items()} for kind, each in costs.items()}

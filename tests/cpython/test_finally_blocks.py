@@ -3,7 +3,8 @@
 import types
 from contextlib import asynccontextmanager, suppress
 
-from actorkit.workflow.function.finally_blocks import _conditions, in_finally
+from actorkit.analysis.bytecode import conditions_in
+from actorkit.workflow.function.finally_blocks import in_finally
 
 
 def test_only_awaits_in_cleanup_code_count():
@@ -63,6 +64,6 @@ async def _tests_none(run, is_gift):
 
 
 def test_only_conditions_that_may_test_a_result_count():
-    assert len(_conditions(_tests_results.__code__, True)) == 3
-    assert _conditions(_tests_none.__code__, True) == []
-    assert len(_conditions(_tests_none.__code__, False)) == 1
+    assert len(conditions_in(_tests_results.__code__, True)) == 3
+    assert conditions_in(_tests_none.__code__, True) == []
+    assert len(conditions_in(_tests_none.__code__, False)) == 1

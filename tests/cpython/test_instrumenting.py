@@ -5,8 +5,8 @@ import traceback
 import pytest
 
 from actorkit import State, field
-from actorkit.persistence.undo.log import UndoLog
-from actorkit.persistence.undo.purity import changes_implicitly
+from actorkit.analysis.purity import changes_implicitly
+from actorkit.persistence.undo_log import UndoLog
 
 
 class Base(State):

@@ -16,6 +16,8 @@ import attrs
 import msgspec
 import pydantic
 
+from tests.support.entity_classes import GENERATED
+
 WINTER = datetime(2027, 3, 1, 9, tzinfo=ZoneInfo("Europe/London"))
 
 
@@ -205,6 +207,7 @@ def drawn_module(names, folder, monkeypatch):
     )
     spec = importlib.util.spec_from_file_location("tests.drawn", path)
     module = importlib.util.module_from_spec(spec)
+    GENERATED.add(spec.name)
     monkeypatch.setitem(sys.modules, spec.name, module)
     spec.loader.exec_module(module)
     return module

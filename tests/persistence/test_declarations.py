@@ -326,38 +326,33 @@ def test_a_field_that_would_hide_something_of_every_event_or_state_is_refused() 
             appliers: int = 0  # type: ignore[assignment]  # pyright: ignore
 
 
-def test_an_applies_method_that_waits_or_returns_something_is_refused() -> None:
+def test_an_applies_method_that_waits_is_refused() -> None:
     with pytest.raises(DeclarationError, match=r"Waiting\.opened .*plain def"):
 
         class Waiting(State):
             @applies(Opened)
             async def opened(self, event: Opened) -> None: ...
 
-    with pytest.raises(DeclarationError, match=r"Copied\.opened .*return None"):
 
-        class Copied(State):
-            open: bool = False
-
-            @applies(Opened)
-            def opened(self, event: Opened) -> Any:
-                if event.by:
-                    return msgspec.structs.replace(self, open=True)
-                return None
-
-    class Fine(State):
+async def test_an_applies_method_may_return_a_call_that_gives_nothing(nodes: Nodes) -> None:
+    class Guests(State):
         by: list[str] = field(default_factory=list)
 
         @applies(Opened)
         def opened(self, event: Opened) -> None:
-            def key(name: str) -> int:
-                return len(name)
+            return self.by.append(event.by)
 
-            if not event.by:
-                return
-            self.by = sorted([*self.by, event.by], key=key)
+    class Hall(PersistentActor[Guests, Opened], name="declarations.hall"):
+        @command
+        def go(self) -> list[str]:
+            self.emit(Opened("me"))
+            return self.state.by
+
+    system = await nodes.start()
+    assert await system.get(Hall, "h").go() == ["me"]
 
 
-async def test_what_an_applies_method_returns_is_an_error_where_its_source_is_not_there(nodes: Nodes) -> None:
+async def test_what_an_applies_method_returns_is_an_error(nodes: Nodes) -> None:
     class Copied(State):
         open: bool = False
         opened = applies(Opened)(lambda state, event: msgspec.structs.replace(state, open=True))  # type: ignore[arg-type]

@@ -1,17 +1,31 @@
 """A method that changes the state without an event fails, and its change is gone."""
 
 import asyncio
+import warnings
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
+from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Event, HandlerFailed, PersistentActor, Rejected, State, applies, command, field, published, query
-from actorkit.persistence.direct_changes import ChangeChecks
+from actorkit import (
+    Event,
+    HandlerFailed,
+    PersistentActor,
+    Rejected,
+    State,
+    StateActor,
+    applies,
+    command,
+    field,
+    published,
+    query,
+)
+from actorkit.persistence import direct_changes
 from actorkit.serialization.plain import Walk
-from actorkit.testing import given
+from actorkit.testing import ActorSystems, given
 from tests.persistence.kit import ScriptedJournal, outcome
 from tests.support.waiting import until
 
@@ -75,6 +89,13 @@ class Store(PersistentActor[Stock, Stocked], name="tests.direct-store"):
         return self.state.asked[key]
 
 
+@pytest.fixture
+def busy(monkeypatch):
+    """Leave a node no time for watching."""
+    monkeypatch.setattr(direct_changes, "_SAVED_MAX_S", 1e-6)
+    monkeypatch.setattr(direct_changes, "_SHARE", 1e-12)
+
+
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize(("mistake", "emits"), [("before", 1), ("after", 1), ("after", 100), ("reject", 0)])
 async def test_a_command_that_assigns_to_the_state_fails_even_in_a_rare_branch(nodes, mistake, emits):
@@ -99,23 +120,54 @@ async def test_a_query_that_changes_one_item_fails(nodes, size):
 
 
 @pytest.mark.thorough
-async def test_an_unwatched_change_reaches_no_snapshot_and_a_caught_handler_stays_watched(nodes):
-    system = await nodes.start(snapshot_every_events=2)
-    store = system.get(Store, "a")
+async def test_an_unwatched_change_reaches_no_snapshot(nodes, busy):
+    journal = nodes.journal()
+    async with nodes.running(journal, snapshot_every_events=2) as system:
+        store = system.get(Store, "a")
+        await store.stock(1)
+        for _ in range(10):
+            await store.left(0)
+        assert await store.left(0, takes=True) == 0
+        await store.stock(1)
+        await until(lambda: system.snapshots.saved)
+    system = await nodes.start(ScriptedJournal(journal.inner))
+    assert await system.get(Store, "a").left(0) == 1
+    assert system.counters.events_replayed == 1
+
+
+async def test_a_caught_handler_stays_watched_on_a_busy_node(nodes, busy):
+    store = (await nodes.start()).get(Store, "a")
     await store.stock(1)
-    for _ in range(10):
-        await store.left(0)
-    assert await store.left(0, takes=True) == 0
-    await store.stock(1)
-    await until(lambda: system.snapshots.saved)
-    results = [await outcome(store.left(0, takes=True)) for _ in range(502)]
-    assert all(isinstance(each, HandlerFailed) for each in results[-5:])
-    assert await store.left(0) == 1
+    for _ in range(12):
+        assert isinstance(await outcome(store.left(0, takes=True)), HandlerFailed)
+        assert await store.left(0) == 1
+
+
+@pytest.mark.thorough
+def test_a_burst_is_sampled_and_every_later_call_is_watched():
+    systems = ActorSystems()
+
+    async def play():
+        store = (await systems(Store)).get(Store, "a")
+        await store.stock(1)
+        with patch.object(direct_changes, "Watch", wraps=direct_changes.Watch) as watches:
+            await asyncio.gather(*(store.left(0) for _ in range(5_000)))
+            assert 500 < watches.call_count < 2_500
+            await asyncio.sleep(1)
+            watches.reset_mock()
+            for _ in range(100):
+                await store.left(0)
+                await asyncio.sleep(0.01)
+            assert watches.call_count == 100
+        with pytest.raises(HandlerFailed, match=r"Store\.left changed"):
+            await store.left(0, takes=True)
+
+    systems.run(play())
 
 
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize("key", [0, 14, 29])
-async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, key):
+async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, busy, key):
     monkeypatch.setattr("actorkit.persistence.audit._WINDOW", 11)
     system = await nodes.start(snapshot_every_events=2)
     store = system.get(Store, "a")
@@ -144,10 +196,10 @@ class Delegating(PersistentActor[Stock, Stocked], name="tests.direct-delegating"
 
 
 def test_a_state_that_another_package_may_change_is_snapshotted_from_the_journal():
-    assert ChangeChecks().doubts(Delegating.entity_type)
+    assert Delegating.entity_type.code.is_doubted
 
 
-async def test_caches_and_missing_keys_only_warn(nodes):
+async def test_caches_and_missing_keys_cause_no_warning(nodes):
     system = await nodes.start(snapshot_every_events=2)
     store = system.get(Store, "a")
     await store.stock(1)
@@ -157,8 +209,8 @@ async def test_caches_and_missing_keys_only_warn(nodes):
             assert await store.asked(key) == 0
         await store.stock(1)
         await until(lambda: system.snapshots.saved)
-    assert [line["field"] for line in lines] == ["items[...]._memo", "asked"]
-    with pytest.warns(UserWarning, match="_memo"):
+    assert lines == []
+    with warnings.catch_warnings(action="error"):
         given(Store, Stocked(1)).when(lambda store: store.cached())
 
 
@@ -232,6 +284,7 @@ class Cashier(PersistentActor[Till, Stocked], name="tests.direct-cashier"):
     @command
     def take(self) -> None:
         self.state._cash += 1
+        self.emit(Stocked(0))
 
     @query
     def doubled(self) -> int:
@@ -239,8 +292,41 @@ class Cashier(PersistentActor[Till, Stocked], name="tests.direct-cashier"):
         return self.state._doubled
 
 
-async def test_a_private_field_may_be_filled_but_not_changed(nodes):
-    cashier = (await nodes.start()).get(Cashier, "a")
-    with pytest.raises(HandlerFailed, match=r"Cashier\.take changed _cash"):
-        await cashier.take()
-    assert await cashier.doubled() == 0
+async def test_a_command_that_changes_a_private_field_warns_once_and_reaches_no_snapshot(nodes):
+    journal = nodes.journal()
+    async with nodes.running(journal, snapshot_every_events=2) as system:
+        cashier = system.get(Cashier, "a")
+        with capture_logs() as lines:
+            for _ in range(2):
+                await cashier.take()
+                await cashier.doubled()
+            await until(lambda: system.snapshots.saved)
+    assert [(line["event"], line["field"]) for line in lines] == [("entity.changed_without_event", "_cash")]
+    system = await nodes.start(ScriptedJournal(journal.inner))
+    assert await system.get(Cashier, "a").doubled() == 0
+    assert system.counters.events_replayed == 1
+    with pytest.warns(UserWarning, match="_cash"):
+        given(Cashier).when(lambda cashier: cashier.take())
+
+
+class Ranks(State):
+    points: list[int] = field(default_factory=list)
+    _best: int | None = None
+
+
+class League(StateActor[Ranks], name="tests.direct-league"):
+    @command
+    def score(self, points: int) -> None:
+        self.state.points.append(points)
+
+    @query
+    def best(self) -> int:
+        if self.state._best is None:
+            self.state._best = max(self.state.points)
+        return self.state._best
+
+
+async def test_a_query_of_a_state_actor_may_fill_a_private_field(nodes):
+    league = (await nodes.start()).get(League, "a")
+    await league.score(3)
+    assert await league.best() == 3

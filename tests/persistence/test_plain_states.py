@@ -4,28 +4,22 @@ import csv
 import itertools
 import random
 import warnings
-from datetime import UTC, datetime, timedelta
-from hashlib import blake2b
 
 import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Event, PersistentActor, Rejected, State, applies, command
-from actorkit.journal.protocols import StoredSnapshot
+from actorkit import Rejected
+from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
+from actorkit.analysis.purity import may_change
+from actorkit.analysis.set_order import find_use_of_set_order
 from actorkit.persistence.audit import Audit
-from actorkit.persistence.direct_changes import ChangeChecks
-from actorkit.persistence.hidden_values import find_hidden_value, may_hide_values
 from actorkit.persistence.history import plain
-from actorkit.persistence.recovery import recover
-from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, encode_state, restore_in_slices, restore_state
-from actorkit.persistence.state_code import trusts_early_snapshot
-from actorkit.persistence.undo.purity import may_change
 from actorkit.testing import given
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
-from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, WINTER, Entry, Indexed, drawn_module, portrait
+from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, Entry, Indexed, drawn_module, portrait
 from tests.persistence.kit import ScriptedJournal
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
@@ -97,7 +91,7 @@ async def test_any_other_state_is_replayed_and_its_field_is_named(nodes, draw, n
     module = draw(name)
     with capture_logs() as lines:
         await follow(nodes, module, TOUR, random.Random(1))
-    assert name in next(line["why"] for line in lines if line["event"] == "entity.no_snapshot")
+    assert name in next(line["why"] for line in lines if line["event"] in ("entity.no_snapshot", "entity.set_order"))
     with warnings.catch_warnings(action="error"), pytest.raises((UserWarning, AssertionError), match=name):
         given(module.Holder).when(lambda holder: holder.change(2))
 
@@ -165,76 +159,9 @@ async def first_snapshot(nodes, module):
     return snapshot, event
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("name", "is_trusted"),
-    [("slim", True), ("members", True), ("crate", True), ("lesson", False), ("line", False), ("indexed", False)],
-)
-async def test_an_early_snapshot_is_used_only_if_it_cannot_have_lost_anything(nodes, draw, name, is_trusted):
-    module = draw(name)
-    snapshot, event = await first_snapshot(nodes, module)
-    assert isinstance(restore_state(module.Holder.entity_type, as_early(snapshot), event), module.Drawn) is is_trusted
-
-
-def as_early(snapshot):
-    body = msgspec.msgpack.encode(msgspec.msgpack.decode(snapshot.payload[16:])[:4])
-    return StoredSnapshot(snapshot.stream, 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
-
-
-@pytest.mark.parametrize(
-    ("change", "stored", "is_trusted"),
-    [
-        ("X = event.at", None, True),
-        ("X = max(X, event.at)", "2027-03-01T09:00:00Z", True),
-        ("X = event.at", "2027-03-01T09:00:00.000001+01:00", False),
-        ("X = WINTER", "2027-03-01T09:00:00Z", False),
-        ("X = event.at.replace(tzinfo=ZoneInfo(event.zone))", "2027-03-01T09:00:00Z", False),
-        ("X = event.at + timedelta(weeks=n)", "2027-03-01T09:00:00Z", True),
-    ],
-)
-def test_an_early_snapshot_may_hold_times_in_utc(draw, monkeypatch, change, stored, is_trusted):
-    monkeypatch.setitem(ENTRIES, "at", Entry("datetime | None", "None", change))
-    assert trusts_early_snapshot(draw("at").Holder.entity_type, msgspec.msgpack.encode({"at": stored})) is is_trusted
-
-
-class Planned(Event, name="tests.plain-planned"):
-    at: datetime
-
-
-class Plan(State):
-    due_s: float = 0.0
-
-    @applies(Planned)
-    def planned(self, event: Planned) -> None:
-        self.due_s = (event.at + timedelta(weeks=9)).timestamp()
-
-
-class Planner(PersistentActor[Plan, Planned], name="tests.plain-planner"):
-    @command
-    def plan(self, at: datetime) -> None:
-        self.emit(Planned(at))
-
-
-@pytest.mark.parametrize(("at", "is_trusted"), [(WINTER, False), (WINTER.astimezone(UTC), True)])
-async def test_an_early_snapshot_is_ignored_once_an_event_has_had_a_zone(nodes, at, is_trusted):
-    journal = nodes.journal()
-    system = await nodes.start(journal, snapshot_every_events=2)
-    planner = system.get(Planner, "a")
-    await planner.plan(at.astimezone(UTC))
-    await system.atomically(planner.plan(at), system.get(Planner, "b").plan(at.astimezone(UTC)))
-    await until(lambda: system.snapshots.saved)
-    [snapshot] = await journal.inner.load_snapshots("tests.plain-planner/a")
-    await journal.inner.delete_snapshots(snapshot.stream)
-    await journal.inner.save_snapshot(as_early(snapshot), keep=1)
-    recovery = await recover(journal.inner, Planner.entity_type, snapshot.stream, page_events=10)
-    assert bool(recovery.from_snapshot) is is_trusted
-
-
-def test_a_capacity_pool_keeps_its_early_snapshots_and_its_undo_log():
-    state = PoolState(starts_at=datetime(2027, 3, 1, tzinfo=UTC), released=[(1, "a")] * 5_000)
-    assert trusts_early_snapshot(Pool.entity_type, encode_state(state))
+def test_a_capacity_pool_keeps_its_undo_log():
     assert not may_hide_values(PoolState)
-    assert not ChangeChecks().doubts(Pool.entity_type)
+    assert not Pool.entity_type.code.is_doubted
 
 
 @pytest.mark.thorough
@@ -320,7 +247,24 @@ async def test_a_snapshot_is_ignored_whatever_its_decoding_raises(nodes, draw, m
 )
 def test_code_that_sees_the_order_of_a_set_is_found(draw, monkeypatch, change, sees_order):
     monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
-    assert (find_use_of_set_order(draw("some").Drawn) is not None) is sees_order
+    place, _ = find_use_of_set_order(draw("some").Drawn)
+    assert bool(place) is sees_order
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("change", "warns"),
+    [
+        ("n = X.pop()", True),
+        ("n = list(X)[0]", True),
+        ("for each in X: break", True),
+        ("for each in X: n += each", False),
+        ("for each in list(X): X.discard(each)", False),
+    ],
+)
+def test_only_more_than_a_loop_over_a_whole_set_is_worth_a_warning(draw, monkeypatch, change, warns):
+    monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
+    assert draw("some").Holder.entity_type.code.takes_by_order is warns
 
 
 def count_down(self, wishes: list[int]) -> None:

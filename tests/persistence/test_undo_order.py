@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, query
+from actorkit.analysis.ordering import fields_used_by_key
 from actorkit.persistence.snapshots import restore_state
-from actorkit.persistence.undo.ordering import may_see_order
 from actorkit.testing import ActorSystems
 from examples.capacity_service.entity import Pool
 from tests.support.waiting import until
@@ -99,13 +99,13 @@ def as_a_whole(self) -> object:
 @pytest.mark.parametrize("handler", [by_alias, by_helper, by_property, by_name, by_library, as_text, as_a_whole])
 def test_any_use_but_by_key_may_see_the_order(handler):
     entity_type = copy(Store.entity_type)
-    assert not may_see_order(Store.entity_type, "items")
+    assert "items" in fields_used_by_key(Store.entity_type)
     entity_type.functions = entity_type.functions | {"look": handler}
-    assert may_see_order(entity_type, "items")
+    assert "items" not in fields_used_by_key(entity_type)
 
 
 def test_the_capacity_services_pool_never_sees_the_order_of_its_reservations():
-    assert not may_see_order(Pool.entity_type, "reservations")
+    assert "reservations" in fields_used_by_key(Pool.entity_type)
 
 
 async def abort(system, cls, new, old):

@@ -1,7 +1,6 @@
 """A release that keeps a table's version learns whether other code has computed its rows."""
 
-import sys
-from types import ModuleType
+from itertools import count
 
 import pytest
 
@@ -10,6 +9,7 @@ from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.events import Sources
 from actorkit.projection.handler_code import HandlerCode, changed_handlers
 from actorkit.projection.kept import LISTS_SKIPPED
+from tests.analysis.conftest import load  # noqa: F401 - a fixture
 from tests.projection.boxes import Box, Put
 from tests.projection.kit import cli, run
 from tests.projection.pools import Pool, Renamed, Reserved
@@ -58,16 +58,15 @@ READS_FIELD = ("event.units", "event.units - event.free")
 
 
 @pytest.fixture
-def shop(monkeypatch):
+def shop(load):  # noqa: F811
+    numbers = count()
+
     def release(*edits):
         source = SHOP
         for old, new in edits:
             assert old in source
             source = source.replace(old, new)
-        module = ModuleType("changed_shop")
-        monkeypatch.setitem(sys.modules, module.__name__, module)
-        exec(source, vars(module))
-        return module
+        return load(f"changed_shop_{next(numbers)}", source)
 
     return release
 

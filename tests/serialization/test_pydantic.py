@@ -38,6 +38,7 @@ from actorkit import (
     upcasts,
     workflow,
 )
+from actorkit.analysis.identity import identity_of_state
 from actorkit.errors import DeclarationError, IdempotencyKeyReused
 from actorkit.persistence.events import EventCodec
 from actorkit.persistence.history import plain
@@ -45,7 +46,6 @@ from actorkit.persistence.snapshots import describe_round_trip_loss, encode_stat
 from actorkit.projection import Table, key, on
 from actorkit.projection.columns import Columns
 from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.fingerprint import fingerprint
 from actorkit.serialization.schemas import encode_schema, incompatibilities, schema_of
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import canonical
@@ -553,7 +553,7 @@ def test_snapshots_are_discarded_when_a_model_in_the_state_changes():
         state = type("Holder", (State,), {"__annotations__": {"item": item | Cash | None}, "item": None})
         state.__module__ = __name__
         Encoding(state, "no")
-        return fingerprint(state)
+        return identity_of_state(state).digest
 
     assert digest(a=(int, 0)) == digest(a=(int, 0))
     assert len({digest(a=(int, 0)), digest(a=(int, 1)), digest(b=(int, 0))}) == 3

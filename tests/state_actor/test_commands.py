@@ -475,16 +475,5 @@ async def test_the_past_is_refused_even_before_it_is_removed(actor_system):
     assert [(each.version, each.state["total"]) async for each in history] == [(2, 2)]
 
 
-def test_a_view_gets_checkpoints_unless_it_reads_an_attribute_of_the_instance():
-    class Caching(StateActor[Count], name="state.caching"):
-        @command
-        def add(self) -> None:
-            self.total += 1
-
-        @published
-        def shown(self) -> int:
-            return self.total
-
-    assert Counter.total.identity != Caching.shown.identity
-    assert Counter.total.inputs().uncovered == ""
-    assert "total" in Caching.shown.inputs().uncovered
+def test_a_view_may_get_checkpoints():
+    assert Counter.total.code.uncovered == ""

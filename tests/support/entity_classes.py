@@ -24,6 +24,8 @@ _DOTTED_NAME = re.compile(r"\btests(?:\.\w+)+")
 
 _known: dict[int, str] = {}
 """The module of each entity class that was alive when the previous test began, by the class's ``id``."""
+GENERATED: set[str] = set()
+"""The modules that tests have generated. Caches keep their classes alive, and no later test may see those."""
 _frozen_for: set[Path] = set()
 """The test files for which the objects of earlier tests have been taken out of garbage collections."""
 
@@ -41,7 +43,7 @@ def classes_of(test_file: Path) -> Iterator[None]:
         if has_frozen:
             _frozen_for.add(test_file)
     kept, unused = _living(), _unused_modules(test_file)
-    hidden = {number for number, module in _known.items() if module in unused}
+    hidden = {number for number, module in _known.items() if module in unused or module in GENERATED}
     hidden |= {id(cls) for cls in kept if _is_unused_example(cls, test_file)}
 
     def visible(base: type[Any]) -> list[type[Any]]:

@@ -265,6 +265,13 @@ async def a_snapshot_has_every_balance(model: Model, real: Deployment) -> None:
 
 
 @check
+async def no_audit_has_a_finding(model: Model, real: Deployment) -> None:
+    for node in real.nodes:
+        assert node.system.read_model.audit.doubted == set()
+        assert node.system.region.services.snapshot_audit.report() == ""
+
+
+@check
 async def runs_have_their_results_and_parts(model: Model, real: Deployment) -> None:
     for run in model.journal.runs.values():
         reference = real.node.run(run.workflow, run.id)

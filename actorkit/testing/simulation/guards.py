@@ -103,8 +103,10 @@ def _responsible(frame: FrameType | None) -> FrameType | None:
     while frame is not None:
         if frame.f_code.co_name == "<module>":
             return None
-        top = str(frame.f_globals.get("__name__", "")).partition(".")[0]
-        if top in _HARMLESS:
+        module = str(frame.f_globals.get("__name__", ""))
+        top = module.partition(".")[0]
+        # A starting node reads the program's files, as an import does.
+        if top in _HARMLESS or module.startswith("actorkit.analysis."):
             return None
         if top not in _STANDARD:
             return frame

@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import dis
 import inspect
 from bisect import bisect
-from collections import Counter
-from functools import lru_cache
-from itertools import pairwise
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any, Final
 from zlib import crc32
 
+from actorkit.analysis.bytecode import cleanup_lines, conditions_in
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import CLEANUP
 
 _LIBRARIES: Final = ("actorkit.", "anyio.", "asyncio.", "contextlib", "pydantic_")
-_CONSUMING: Final = ("POP_", "STORE_", "RETURN_", "CHECK_E", "WITH_EXCEPT")
-"""The instructions after which a jump no longer tests the values that were loaded before."""
-_EXIT: Final = 2
-"""The argument of ``GET_AWAITABLE`` after a call of ``__aexit__``."""
 
 
 def in_finally(error: BaseException | None = None) -> bool:
@@ -58,36 +51,11 @@ def current_branch(function: object, main: Any) -> int:
     branch = 0
     for each in frames:
         code = each.f_code
-        if code.co_exceptiontable and each.f_lineno in _cleanup_lines(code, exits=True):
+        if code.co_exceptiontable and each.f_lineno in cleanup_lines(code, exits=True):
             return CLEANUP
-        if count := bisect(_conditions(code, code is getattr(function, "__code__", None)), each.f_lasti):
+        if count := bisect(conditions_in(code, code is getattr(function, "__code__", None)), each.f_lasti):
             branch += crc32(code.co_name.encode(), count)
     return branch & 0xFFFF
-
-
-@lru_cache(maxsize=4096)
-def _conditions(code: CodeType, is_workflow: bool) -> list[int]:
-    """Return the offsets of the jumps that may test a step's result, except those that only lead to ``raise``."""
-    instructions = list(dis.get_instructions(code))
-    fixed = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount] if is_workflow else ())
-    fixed -= {name for each in instructions if each.opname.startswith("STORE_") for name in each.argrepr.split(", ")}
-    offsets: list[int] = []
-    has_result = is_bare = False
-    for previous, each in pairwise(instructions):
-        name = each.opname
-        if "JUMP" in name and "_IF_" in name:
-            is_bare = has_result
-            if has_result:
-                offsets.append(each.offset)
-        elif name == "RAISE_VARARGS" and is_bare:
-            offsets.pop()
-        if name.startswith(("GET_AWAITABLE", "JUMP", "RAISE", "RETURN")):
-            is_bare = False
-        if "LOAD_FAST" in name or name == "LOAD_DEREF" or (name == "GET_AWAITABLE" and not each.arg):
-            has_result = has_result or each.argrepr not in fixed
-        elif name.startswith(_CONSUMING) and previous.opname != "COPY":
-            has_result = False
-    return offsets
 
 
 def passes_finally(error: BaseException) -> bool:
@@ -98,19 +66,4 @@ def passes_finally(error: BaseException) -> bool:
 
 
 def _in_cleanup(frame: FrameType, *, exits: bool = True) -> bool:
-    return frame.f_lineno in _cleanup_lines(frame.f_code, exits=exits)
-
-
-@lru_cache(maxsize=4096)
-def _cleanup_lines(code: CodeType, *, exits: bool) -> frozenset[int | None]:
-    # CPython compiles such a block once for errors, and once for each other way out. An endless loop has no other.
-    awaits = Counter[tuple[dis.Positions | None, int | None]]()
-    passes_error = False
-    for previous, each in pairwise(dis.get_instructions(code)):
-        if previous.opname == "PUSH_EXC_INFO":
-            passes_error = each.opname != "POP_TOP"
-        elif each.opname.startswith(("CHECK_E", "POP_EXCEPT", "RERAISE")):
-            passes_error = False
-        elif each.opname == "GET_AWAITABLE" and (exits or each.arg != _EXIT):
-            awaits[each.positions, each.arg] += 1 + passes_error
-    return frozenset(place.lineno for (place, _), count in awaits.items() if place and count > 1)
+    return frame.f_lineno in cleanup_lines(frame.f_code, exits=exits)

@@ -17,11 +17,11 @@ from itertools import tee
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from actorkit.persistence.set_order import set_fields
-from actorkit.persistence.state_code import is_foreign, may_hold_undeclared
-from actorkit.persistence.undo.purity import builders_of, changes_implicitly, classes_in, parts_in, reach, value_of
+from actorkit.analysis.purity import builders_of, changes_implicitly, classes_in, parts_in, reach, value_of
+from actorkit.analysis.set_order import set_fields
+from actorkit.analysis.sources import is_own_module
+from actorkit.analysis.state_code import is_foreign, may_hold_undeclared
 from actorkit.serialization import plain
-from actorkit.serialization.fingerprint import is_own_module
 
 _EXCERPT_PARTS: Final = 1_000
 _SEARCHED_PARTS_MAX: Final = 50_000
@@ -87,6 +87,12 @@ def find_hidden_value(state: Any) -> str | None:
     if unknown is None and maker is not None and not walk.is_complete:
         return f"{maker} may keep an undeclared set, or a value that is not plain data. Convert it, as with list()"
     return unknown
+
+
+def prepare_search(state: Any) -> None:
+    """Read the code of a state class, so that ``find_hidden_value`` need not."""
+    if may_hide_values(state):
+        _find_maker(state, distrusts_calls=may_hold_undeclared(state))
 
 
 @lru_cache(4096)

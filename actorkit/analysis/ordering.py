@@ -7,30 +7,33 @@ dict was copied. No code that uses the dict only by key can tell. A snapshot is 
 from __future__ import annotations
 
 import ast
-from functools import lru_cache
 from typing import Any, Final
 
-from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.undo.purity import is_new, reach, value_of
-from actorkit.serialization.fingerprint import is_own_module
+from actorkit.analysis.purity import is_new, reach, value_of
+from actorkit.analysis.sources import is_own_module
 
 _KNOWN_BASES: Final = frozenset({"abc", "actorkit", "builtins", "msgspec", "typing"})
 
 
-@lru_cache(4096)
-def may_see_order(entity_type: EntityType, field: str) -> bool:
-    """Return False only if all handlers use a field by key alone, and give the state to no code that is unknown."""
+def fields_used_by_key(entity_type: Any) -> frozenset[str]:
+    """Return the state's fields that all handlers use by key alone, if they give the state to no unknown code."""
     cls: Any = entity_type.cls
     state: Any = entity_type.state
     modules = [each.__module__ for each in (*cls.__mro__, *state.__mro__)]
     if not all(each.partition(".")[0] in _KNOWN_BASES or is_own_module(each, state) for each in modules):
-        return True
+        return frozenset()
     roots = {*entity_type.functions.values(), *(view.function for view in entity_type.published.values())}
     roots |= {*state.appliers.values(), getattr(state, "__post_init__", None)} - {None}
     try:
-        reached = list(reach(roots, cls, state))
+        return frozenset(state.__struct_fields__) - _seen_fields(roots, cls, state)
     except Exception:  # noqa: BLE001 - a lazy or proxy object in the user's module may raise anything when inspected
-        return True
+        return frozenset()
+
+
+def _seen_fields(roots: set[Any], cls: Any, state: Any) -> set[str]:
+    """Return the fields whose order these functions may see."""
+    reached = list(reach(roots, cls, state))
+    seen: set[str] = set()
     followed = {each for each, _, _ in reached}
     methods = {each for each in followed if each in roots or "." in each.__qualname__}
     # The variables that may hold the entity or its state. The list grows while their uses are examined.
@@ -40,11 +43,12 @@ def may_see_order(entity_type: EntityType, field: str) -> bool:
     def is_blind(node: ast.expr, variables: dict[str, Any]) -> bool:
         parent = parents[node]
         match parent:
-            case ast.Attribute(attr="state", ctx=ast.Load()) if field != "state":
+            case ast.Attribute(attr="state", ctx=ast.Load()):
+                seen.add("state")
                 return is_blind(parent, variables)
             case ast.Attribute(attr=name):
-                if name == field:
-                    return _is_by_key(parent, parents[parent])
+                if not _is_by_key(parent, parents[parent]):
+                    seen.add(name)
                 return not name.startswith("__")
             case ast.Call(ast.Name("getattr")):
                 return isinstance(parents[parent], ast.Compare)
@@ -61,7 +65,9 @@ def may_see_order(entity_type: EntityType, field: str) -> bool:
 
     names = [(node, variables) for _, nodes, variables in reached for node in nodes if isinstance(node, ast.Name)]
     uses = ((node, variables) for holder in holders for node, variables in names if node.id == holder)
-    return not roots <= followed or not all(type(use[0].ctx) is not ast.Load or is_blind(*use) for use in uses)
+    if roots <= followed and all(type(use[0].ctx) is not ast.Load or is_blind(*use) for use in uses):
+        return seen
+    return set(state.__struct_fields__)
 
 
 def _is_by_key(node: ast.AST, parent: ast.AST) -> bool:

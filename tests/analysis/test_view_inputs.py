@@ -1,12 +1,9 @@
 """Which views may be stored: the code that is understood, the code that is not, and variables that change later."""
 
 import decimal
-import sys
-from types import ModuleType
 
 import pytest
 
-from actorkit.persistence.state_code import may_change_without_events, uses_other_packages
 from examples.capacity_service.entity import Pool
 
 pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
@@ -49,15 +46,6 @@ FILE = pathlib.Path("rates")
 def cached():
     return 1
 
-CALLS = 0
-SEEN = [0]
-
-def counts():
-    global CALLS
-    CALLS += 1
-    SEEN[0] += 2
-    RATES["a"] += 1000
-
 def imports():
     import socket
     return socket.gethostname()
@@ -92,24 +80,18 @@ class Meter(PersistentActor[Count, Counted]):
 
 
 @pytest.fixture
-def program(monkeypatch, tmp_path):
-    def load(expression, default=1):
-        module = ModuleType("meters")
-        monkeypatch.setitem(sys.modules, "meters", module)
-        file = tmp_path / "meters.py"
-        file.write_text(PROGRAM.format(expression=expression, default=default))
-        exec(compile(file.read_text(), file, "exec"), vars(module))
+def program(load):
+    def loaded(expression, default=1):
+        module = load("meters", PROGRAM.format(expression=expression, default=default))
         assert module.Meter.text.identity
         return module
 
-    return load
+    return loaded
 
 
 def test_the_capacity_service_qualifies():
-    assert Pool.availability.identity
-    assert Pool.availability.inputs().uncovered == ""
-    assert not may_change_without_events(Pool.entity_type)
-    assert not uses_other_packages(Pool.entity_type)
+    assert Pool.availability.code.uncovered == ""
+    assert not Pool.entity_type.code.is_doubted
 
 
 @pytest.mark.parametrize(
@@ -122,81 +104,66 @@ def test_the_capacity_service_qualifies():
         "Pair(1).left",
         "Settings(7)",
         "SETTINGS.vat + LIMITS.most",
+        "RATES[self.entity_id]",
+        "getattr(SETTINGS, self.entity_id)",
+        "cached()",
+        "self.step()",
     ],
 )
 def test_plain_code_is_covered(program, expression):
-    inputs = program(expression).Meter.text.inputs()
-    assert inputs.uncovered == ""
-    assert not inputs.have_changed()
+    code = program(expression).Meter.text.code
+    assert code.uncovered == ""
+    assert not code.has_changed()
 
 
 @pytest.mark.parametrize(
     ("expression", "cause"),
     [
         ("open('rates').read()", "open"),
-        ("FILE.read_text()", "FILE"),
+        ("FILE.read_text()", "read_text"),
         ("os.environ[self.entity_id]", "os"),
-        ("getenv(self.entity_id)", "getenv"),
+        ("getenv(self.entity_id)", "os"),
         ("time.time()", "time"),
         ("datetime.now()", "now"),
-        ("Stamped()", "now"),
-        ("Noted()", "getcwd"),
+        ("Stamped().at", "now"),
+        ("Noted().note", "posix"),
         ("random.random()", "random"),
-        ("uuid.uuid4()", "uuid"),
+        ("uuid.uuid4()", "uuid4"),
         ("yarl.URL('a')", "yarl"),
         ("[hash(each) for each in 'ab']", "hash"),
-        ("getattr(SETTINGS, self.entity_id)", "getattr"),
-        ("type(self).__name__", "__name__"),
-        ("RATES['a']", "RATES"),
-        ("SETTINGS.tags", "tags"),
-        ("SETTINGS", "tags"),
-        ("cached()", "cached"),
         ("imports()", "socket"),
-        ("SET_LATER", "SET_LATER"),
-        ("self.last", "Meter.touch"),
-        ("Vault.open(None, self.state.name)", "Vault"),
+        ("Vault.open(None, self.state.name)", "open"),
     ],
 )
 def test_any_other_input_is_named(program, expression, cause):
-    assert cause in program(expression).Meter.text.inputs().uncovered
+    assert cause in program(expression).Meter.text.code.uncovered
 
 
 @pytest.mark.parametrize(
-    ("expression", "variable"),
+    ("expression", "change"),
     [
-        ("RATE", "RATE"),
-        ("SETTINGS.vat", "SETTINGS.vat"),
-        ("LIMITS.most", "LIMITS.most"),
-        ("LIMITS", "LIMITS.most"),
-        ("self.factor", "Meter.factor"),
-        ("self.absent", "Meter.absent"),
+        ("RATE", "RATE = 77"),
+        ("SET_LATER", "SET_LATER = 77"),
+        ("SETTINGS.vat", "SETTINGS.vat = 77"),
+        ("SETTINGS.tags", "SETTINGS.tags.append('a')"),
+        ("LIMITS.most", "LIMITS.most = 77"),
+        ("[each.most for each in [LIMITS]]", "LIMITS.most = 77"),
+        ("RATES[self.entity_id]", "RATES['a'] = 77"),
+        ("self.factor", "Meter.factor = 77"),
     ],
 )
-def test_a_later_assignment_is_noticed(program, expression, variable):
+def test_a_later_change_is_noticed(program, expression, change):
     module = program(expression)
-    early = module.Meter.text.inputs()
-    exec(f"{variable} = 77", vars(module))
-    assert early.have_changed()
-    assert module.Meter.text.inputs().have_changed()
+    assert not module.Meter.text.code.has_changed()
+    exec(change, vars(module))
+    assert module.Meter.text.code.has_changed()
 
 
-def test_a_counter_is_an_input_only_where_the_code_reads_it(program):
-    module = program("counts()")
-    module.counts()
-    assert module.Meter.text.inputs().uncovered == ""
-    assert not module.Meter.text.inputs().have_changed()
-
-    assert "SEEN" in program("counts() or SEEN[0]").Meter.text.inputs().uncovered
-
-    module = program("counts() or CALLS")
-    module.counts()
-    assert module.Meter.text.inputs().have_changed()
-
-
-def test_another_rounding_is_noticed(program):
-    inputs = program("round(Decimal('0.25'), 1)").Meter.text.inputs()
+def test_another_rounding_is_another_identity(program):
+    rounded = "round(Decimal('0.25'), 1)"
     with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
-        assert inputs.have_changed()
+        half_up = program(rounded).Meter.text.identity
+    assert program(rounded).Meter.text.identity != half_up
 
 
 def test_the_default_of_an_added_field_is_part_of_the_identity(program):
@@ -208,8 +175,3 @@ def test_the_default_of_an_added_field_is_part_of_the_identity(program):
 def test_the_name_of_a_keyword_argument_is_part_of_the_identity(program):
     in_days = program("timedelta(days=1)").Meter.text.identity
     assert program("timedelta(hours=1)").Meter.text.identity != in_days
-
-
-def test_a_command_with_the_name_of_a_field_counts_only_if_the_view_may_call_it(program):
-    assert program("self.state.count").Meter.text.inputs().uncovered == ""
-    assert program("self.step()").Meter.text.inputs().uncovered == "time"

@@ -1,4 +1,4 @@
-"""The fingerprint changes with the code that a state is made by, and with nothing else."""
+"""A state's identity changes with the statements that build the state, and with the values that they read."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
 
-from actorkit.serialization.fingerprint import fingerprint
+from actorkit.analysis.identity import identity_of_state
 
 pytestmark = pytest.mark.each_python
 
@@ -32,7 +31,7 @@ import msgspec
 
 from actorkit import Event, PersistentActor, State, applies, command, field, query
 from actorkit.persistence.events import upcasts
-from shop import prices
+import shop.prices as prices
 from shop.prices import rounded
 
 log = logging.getLogger("shop")
@@ -219,25 +218,19 @@ def later() -> int:
 
 
 @pytest.fixture
-def shop(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Says what the fingerprint is after changes: of one text in the shop's modules to another, each found once."""
+def shop(load: Any) -> Any:
+    """Return the identity after edits: pairs of an old text, which the shop's modules have once, and a new one."""
 
-    def made(*changes: str) -> bytes:
+    def made(*changes: str, has_source: bool = True) -> bytes:
         for old in filter(None, changes[::2]):
             assert (SHOP + PRICES + LATE).count(old) == 1
-        for name, source in (("shop.prices", PRICES), ("shop.late", LATE), ("shop", SHOP)):
-            module = ModuleType(name)
-            monkeypatch.setitem(sys.modules, name, module)
-            if name == "shop":
-                module.__dict__.update(prices=sys.modules["shop.prices"], late=sys.modules["shop.late"])
+        package = load("shop", "")
+        for name, source in (("prices", PRICES), ("late", LATE), ("sales", SHOP)):
             for old, new in zip(changes[::2], changes[1::2], strict=True):
                 source = source.replace(old, new) if old else source
-            exec(compile(source, name, "exec"), module.__dict__)
-        return fingerprint(sys.modules["shop"].Sales)
+            setattr(package, name, load(f"shop.{name}", source, has_source=has_source))
+        return identity_of_state(package.sales.Sales).digest
 
-    # The shop imports from itself, as modules of a package do.
-    monkeypatch.setitem(sys.modules, "shop", ModuleType("shop"))
-    monkeypatch.setattr(sys.modules["shop"], "prices", None, raising=False)
     return made
 
 
@@ -284,6 +277,20 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Any:
 )
 def test_it_changes_with(shop: Any, old: str, new: str) -> None:
     assert shop(old, new) != shop()
+    assert shop(old, new, has_source=False) != shop(has_source=False)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ('return "sales"', 'return "no sales"'),
+        ('"item " + self.name', '"an item " + self.name'),
+        ('f"{self.percent} off"', 'f"{self.percent} less"'),
+        ("node-1", "node-2"),
+    ],
+)
+def test_a_statement_counts_as_a_whole(shop: Any, old: str, new: str) -> None:
+    assert shop(old, new) != shop()
 
 
 @pytest.mark.parametrize(
@@ -293,21 +300,45 @@ def test_it_changes_with(shop: Any, old: str, new: str) -> None:
         ('"""A shop."""', "# A comment\n\n\n"),
         ('        """Adds it."""\n', "        # Says more\n\n"),
         ('"""All that was sold."""', '"""What was sold."""'),
-        ('return "sales"', 'return "no sales"'),
-        ('"item " + self.name', '"an item " + self.name'),
-        ('f"{self.percent} off"', 'f"{self.percent} less"'),
         ('self.emit(Sold(Item("x")))', 'self.emit(Sold(Item("y")))'),
         ("return self.state.cents", "return self.state.cents + 1"),
         ("    return 1\n", "    return 5\n"),
         ("def unused", "def another() -> None: ...\n\n\ndef unused"),
         ("CODE = ", "OTHER = 5\nCODE = "),
-        ("node-1", "node-2"),
+        ("PersistentActor[Sales, Sold | Closed]", "PersistentActor[Sales, Sold]"),
     ],
 )
 def test_it_does_not_change_with(shop: Any, old: str, new: str) -> None:
     if "return 1\n" in old:
         old, new = "unused() -> int:\n" + old, "unused() -> int:\n" + new
     assert shop(old, new) == shop()
+
+
+def test_a_value_counts_only_if_running_code_reads_it(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    edit = '"node-1", 33', 'os.environ["SHOP_NODE"], int(os.environ["SHOP_RATE"])', "import re\n", "import os, re\n"
+    digests = []
+    for node, rate in ("a", "1"), ("b", "1"), ("a", "2"):
+        monkeypatch.setenv("SHOP_NODE", node)
+        monkeypatch.setenv("SHOP_RATE", rate)
+        digests.append(shop(*edit))
+    assert digests[0] == digests[1]
+    assert digests[0] != digests[2]
+
+
+def test_a_file_that_was_replaced_after_the_import_does_not_count(load: Any) -> None:
+    text = "from actorkit import State\nclass Sales(State):\n    def fee(self): return {}\n"
+    old = load("replaced", text.format(1))
+    Path(old.__file__).write_text(text.format(20))
+    of_old = identity_of_state(old.Sales).digest
+    assert of_old != identity_of_state(load("replaced", text.format(20)).Sales).digest
+
+
+def test_a_long_chain_of_conditions_is_read(shop: Any) -> None:
+    branches = "".join(f"    elif cents == {number}: return {number}\n" for number in range(400))
+    old = "    return cents * RATE"
+    new = f"    if cents < 0: return 0\n{branches}{old}"
+    assert shop(old, new) == shop(old, new)
+    assert shop(old, new) != shop(old, new.replace("return 399", "return 0"))
 
 
 def test_the_name_of_a_keyword_argument_counts(shop: Any) -> None:
@@ -336,8 +367,8 @@ def test_it_is_the_same_in_every_process_whether_compiled_there_or_before(tmp_pa
     (package / "prices.py").write_text(PRICES)
     (package / "late.py").write_text(LATE)
     ask = (
-        "from shop.sales import Sales; from actorkit.serialization.fingerprint import fingerprint;"
-        "print(fingerprint(Sales).hex())"
+        "from shop.sales import Sales; from actorkit.analysis.identity import identity_of_state;"
+        "print(identity_of_state(Sales).digest.hex())"
     )
     answers: set[str] = set()
     for seed in ("1", "2", "3"):

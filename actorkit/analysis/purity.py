@@ -16,13 +16,13 @@ from typing import Any, Final, cast
 
 from msgspec import inspect
 
-from actorkit.persistence.undo.instrumenting import syntax_of
-from actorkit.serialization.fingerprint import is_own_module
+from actorkit.analysis.instrumenting import syntax_of
+from actorkit.analysis.sources import is_own_module
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.plain import caches_of
 
 _OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")
-CHANGING: Final = frozenset(
+_CHANGING: Final = frozenset(
     {
         *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
         *("extendleft", "force_setattr", "heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insert"),
@@ -37,6 +37,7 @@ _MAKERS: Final = frozenset({"list", "dict", "set", "sorted", "Counter", "default
 _NUMBERS: Final = ("int", "float", "Decimal", "timedelta")
 _TALLIES: Final = ("Counter(", *(f"defaultdict({name})" for name in _NUMBERS))
 _INITIALIZERS: Final = frozenset({"__init__", "__post_init__", "__attrs_post_init__", "model_post_init"})
+_WRAPPERS: Final = (staticmethod, classmethod, type(lru_cache(print)))
 _SPECIAL: Final = re.compile(r"__(?!annotate|init_subclass)\w+__|model_post_init")
 
 
@@ -75,7 +76,6 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
     return False
 
 
-@lru_cache(4096)
 def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
     """Return whether a function, or one that it uses, may change a part of a state. ``self`` is an ``owner``."""
     try:
@@ -100,6 +100,7 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
     """
     members = list(_members((owner, *classes_in(state)), state))
     members += _members({type(member) for _, member in members}, state)
+    known: set[Any] = set()
     # The constructor comes first, because the other functions may use the objects that it creates.
     found = [each for member in (owner.__init__, *functions) for each in _functions(member)]
     for each in found:
@@ -108,27 +109,41 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
         if is_generated or not is_own_module(str(each.__globals__.get("__name__")), state):
             continue
         syntax = syntax_of(each.__code__)
-        nodes = [] if syntax is None else _executed(syntax)
-        if not nodes or any(isinstance(node, ast.Import | ast.ImportFrom) for node in nodes):
+        if syntax is None:
             raise LookupError(each.__qualname__)
+        nodes, names, attributes, called = _parts_of(syntax)
         variables = each.__globals__ | dict(_closure(each))
         yield each, nodes, variables
         # An annotation does not run, but the function may call the methods of the class that it names.
-        used = [value_of(node, variables) for node in ast.walk(nodes[0])]
-        attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+        used = [value_of(node, variables) for node in names]
         classes: set[Any] = {value if issubclass(type(value), type) else type(value) for value in used}
-        used += [member for name, member in _members(classes, state) if _SPECIAL.fullmatch(name)]
-        members += _members(classes, state)
-        # A field, or a command of an entity, often has the name of an ``@applies`` method.
-        methods = [node.func for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
-        called = {method.attr for method in methods if _callee(method.value) != "self.get"}
+        new_members = list(_members(classes - known, state))
+        known |= classes
+        used += [member for name, member in new_members if _SPECIAL.fullmatch(name)]
+        members += new_members
         for name, member in members:
+            # A field, or a command of an entity, often has the name of an ``@applies`` method.
             mentioned = called if hasattr(member, "applies_event") else attributes
             if name in mentioned:
                 used.append(member)
         if any(type(member) is singledispatchmethod for member in used):
             raise LookupError(each.__qualname__)
         found += {new for member in used for new in _functions(member)} - {*found}
+
+
+@lru_cache(256)
+def _parts_of(function: ast.AST) -> tuple[list[ast.AST], list[ast.AST], set[str], set[str]]:
+    """Return a function's executed nodes, its dotted names, its attributes and the methods that it calls.
+
+    Raises ``LookupError`` if it imports something.
+    """
+    nodes = _executed(function)
+    if any(isinstance(node, ast.Import | ast.ImportFrom) for node in nodes):
+        raise LookupError(function)
+    names: list[ast.AST] = [node for node in ast.walk(function) if isinstance(node, ast.Name | ast.Attribute)]
+    attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+    methods = [node.func for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
+    return nodes, names, attributes, {method.attr for method in methods if _callee(method.value) != "self.get"}
 
 
 def _executed(function: ast.AST) -> list[ast.AST]:
@@ -167,13 +182,13 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
         match node:
             case ast.AugAssign() if type(node.op) is ast.Mult or not _is_number(node.value, numbers):
                 changed: list[ast.expr] = [node.target]
-            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in CHANGING:
+            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in _CHANGING:
                 changed = [node.value]
             case ast.Subscript() if type(node.ctx) is not ast.Load or _may_add_key(node.value, state):
                 changed = [node.value]
-            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in CHANGING:
+            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in _CHANGING:
                 changed = node.args[:1]
-            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in CHANGING and receiver in outer:
+            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in _CHANGING and receiver in outer:
                 changed = node.args[:1]
             case ast.Call() if _callee(node.func) == "getattr":
                 return True
@@ -270,9 +285,11 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _functions(member: Any) -> list[FunctionType]:
+    if member is None:
+        return []
     if issubclass(type(member), property):
         return [*_functions(member.fget), *_functions(member.fset)]
-    if type(member) in (staticmethod, classmethod, type(lru_cache(print))):
+    if type(member) in _WRAPPERS:
         return _functions(member.__wrapped__)
     if type(member) in (partial, cached_property):
         return _functions(member.func)

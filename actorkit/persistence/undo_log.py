@@ -1,4 +1,11 @@
-"""The inverses of the changes that ``@applies`` methods have made to a state during one call."""
+"""Undoes the events of a call that fails or is aborted, at a cost that does not depend on the size of the state.
+
+``analysis.instrumenting`` compiles a second form of each ``@applies`` method, which reports every change just before it
+makes it. That form does the same as the original, to the same objects. The log keeps the inverse of each change.
+``undo_policy`` decides which calls get a log, and rules out those whose other code may change the state.
+
+Whatever the log cannot reverse exactly makes it incomplete, and the entity is then recovered from the journal.
+"""
 
 # These are values of the user's types.
 # pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -18,9 +25,9 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import astuple, force_setattr
 
-from actorkit.persistence.undo.instrumenting import current, instrumented, is_instrumented
-from actorkit.persistence.undo.purity import changes_implicitly
-from actorkit.serialization.fingerprint import is_own_module
+from actorkit.analysis.instrumenting import current, instrumented, is_instrumented
+from actorkit.analysis.purity import changes_implicitly
+from actorkit.analysis.sources import is_own_module
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.plain import ATOMS
 

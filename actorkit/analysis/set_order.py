@@ -1,20 +1,22 @@
 """Finds ``@applies`` methods that may see the order of a set in their state, as ``free.pop()`` does.
 
 That order depends on all that ever happened to the set, so no snapshot, copy or undo restores it. The search knows the
-uses that are blind to the order, and reports every other use.
+uses that are blind to the order, and reports every other use. Most of those are harmless loops, so a report only sends
+the type along the slower paths: a recovery instead of an undo, and a trial before each snapshot.
 """
 
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from msgspec import inspect
 
-from actorkit.persistence.undo.instrumenting import syntax_of
-from actorkit.persistence.undo.purity import parts_in, reach
+from actorkit.analysis.instrumenting import syntax_of
+from actorkit.analysis.purity import parts_in, reach
 from actorkit.serialization.containers import containers_in, elements_type
 from actorkit.serialization.models import hints_of, type_info
 
@@ -22,6 +24,7 @@ _BLIND_FUNCTIONS: Final = frozenset(
     {"all", "any", "bool", "frozenset", "isinstance", "len", "max", "min", "set", "sorted", "sum"}
 )
 _MAKING_SETS: Final = frozenset({"copy", "difference", "intersection", "symmetric_difference", "union"})
+_KEEPING_ORDER: Final = frozenset({"extend", "iter", "join", "list", "tuple"})
 _ORDERED_MAKERS: Final = frozenset({"Counter", "OrderedDict"})
 
 
@@ -34,11 +37,14 @@ class _Sets(NamedTuple):
 
 
 @lru_cache(4096)
-def find_use_of_set_order(state: Any) -> str | None:
-    """Describe a place where applying an event may depend on the order of a set, or return ``None``."""
+def find_use_of_set_order(state: Any) -> tuple[str, bool]:
+    """Describe a place where applying an event may depend on the order of a set, or return an empty string.
+
+    Also return whether that place does more than loop over the whole set, as ``pop()`` and ``list(...)`` do.
+    """
     fields = set_fields(state)
     if not fields:
-        return None
+        return "", False
     code: dict[Any, list[ast.AST]] = {}
     for method in state.appliers.values():
         with suppress(Exception):
@@ -48,14 +54,12 @@ def find_use_of_set_order(state: Any) -> str | None:
     # Each pass follows a set through at least one more assignment or call.
     while any(search.follow_names(searches) for search in searches):
         pass
-    for search in searches:
-        field = search.seen_field()
-        if field is not None:
-            return (
-                f"{field} is a set whose order {search.function.__qualname__} may see, and that order cannot be "
-                "restored. Use sorted(...) or min(...) there, or a list or a dict"
-            )
-    return None
+    uses = [(search, node) for search in searches for node in search.uses_of_order()]
+    if not uses:
+        return "", False
+    search, node = max(uses, key=lambda use: use[0].takes_by_position(use[1]))
+    place = f"{search.field_of(node)} is a set whose order {search.function.__qualname__} may see"
+    return place, search.takes_by_position(node)
 
 
 @lru_cache(4096)
@@ -161,13 +165,27 @@ class _Search:
                 pass
         return None
 
-    def seen_field(self) -> str | None:
+    def field_of(self, node: ast.AST) -> str:
+        sets = self._sets(node)
+        assert sets is not None
+        return sets.field
+
+    def uses_of_order(self) -> Iterator[ast.AST]:
         for node in self._nodes:
             sets = self._sets(node)
             is_read = isinstance(getattr(node, "ctx", ast.Load()), ast.Load)
             if sets is not None and not sets.depth and is_read and not self._is_blind(node):
-                return sets.field
-        return None
+                yield node
+
+    def takes_by_position(self, node: ast.AST) -> bool:
+        parent = self._parents[node]
+        if isinstance(parent, ast.Call) and _name(parent.func) in _KEEPING_ORDER:
+            parent = self._parents[parent]
+            if not isinstance(parent, ast.For | ast.comprehension):
+                return True
+        if isinstance(parent, ast.For):
+            return any(isinstance(each, ast.Break | ast.Return) for each in ast.walk(parent))
+        return _name(parent) == "pop"
 
     def _is_blind(self, node: ast.AST) -> bool:
         parent = self._parents[node]

@@ -16,7 +16,9 @@ from functools import lru_cache
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-_PLACEHOLDER: Final = "<actorkit.persistence.undo>"
+from actorkit.analysis.statements import outline_of
+
+_PLACEHOLDER: Final = "<actorkit.analysis.instrumenting>"
 """The constant that stands for ``current`` in the compiled code. A global name would need the user's namespace."""
 _CACHED_MAX: Final = 4096
 _OPERATIONS: Final = {"Mult": "mul", "MatMult": "matmul", "Div": "truediv"}
@@ -47,33 +49,34 @@ def is_instrumented(code: CodeType) -> bool:
 
 def syntax_of(code: CodeType) -> ast.AST | None:
     """Return the definition of a function, or ``None`` if its source is missing."""
-    found = [
-        node
-        for statement in _statements_around(code)
-        for node in ast.walk(statement)
-        if isinstance(node, ast.FunctionDef | ast.Lambda)
-        and (_first_line(node), getattr(node, "name", "<lambda>")) == (code.co_firstlineno, code.co_name)
-    ]
-    return found[0] if len(found) == 1 else None
+    found = _definitions_of(code)
+    if len(found) != 1:
+        return None
+    return found[0][0]
+
+
+def _definitions_of(code: CodeType) -> list[tuple[ast.AST, ast.stmt]]:
+    outline = outline_of(_text_of(code.co_filename))
+    if outline is None:
+        return []
+    return outline.definitions_of(code)
+
+
+@lru_cache(16)
+def _text_of(path: str) -> str:
+    return "".join(linecache.getlines(path))
 
 
 @lru_cache(_CACHED_MAX)
 def _instrumented(code: CodeType, path: str) -> CodeType | None:
     if is_instrumented(code):
         return code
-    tree, compiled = _module(path)
-    if code not in compiled:
-        return None
-    future = [each for each in tree.body if isinstance(each, ast.ImportFrom) and each.module == "__future__"]
-    try:
-        module = _Reporting().visit(ast.Module(deepcopy([*future, *_statements_around(code)]), []))
-        with warnings.catch_warnings(action="ignore"):
-            reporting = compile(ast.fix_missing_locations(module), path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError, RecursionError):
+    definitions = _definitions_of(code)
+    if not definitions or code not in _compiled(path):
         return None
     found = [
         each
-        for each in _nested(reporting)
+        for each in _reporting(path, definitions[0][1])
         if (each.co_qualname, each.co_firstlineno) == (code.co_qualname, code.co_firstlineno)
     ]
     if len(found) != 1 or found[0].co_freevars != code.co_freevars:
@@ -82,23 +85,29 @@ def _instrumented(code: CodeType, path: str) -> CodeType | None:
 
 
 @lru_cache(16)
-def _module(path: str) -> tuple[ast.Module, list[CodeType]]:
-    source = "".join(linecache.getlines(path))
+def _compiled(path: str) -> list[CodeType]:
+    return _codes_in(_text_of(path), path)
+
+
+@lru_cache(16)
+def _reporting(path: str, statement: ast.stmt) -> list[CodeType]:
+    """Return the reporting forms of the functions in a top-level statement."""
+    outline = outline_of(_text_of(path))
+    assert outline is not None
+    future = [each for each in outline.tree.body if isinstance(each, ast.ImportFrom) and each.module == "__future__"]
+    try:
+        module = ast.fix_missing_locations(_Reporting().visit(ast.Module(deepcopy([*future, statement]), [])))
+    except RecursionError:
+        return []
+    return _codes_in(module, path)
+
+
+def _codes_in(module: str | ast.Module, path: str) -> list[CodeType]:
     try:
         with warnings.catch_warnings(action="ignore"):
-            return ast.parse(source), list(_nested(compile(source, path, "exec", dont_inherit=True)))
+            return list(_nested(compile(module, path, "exec", dont_inherit=True)))
     except (SyntaxError, ValueError, RecursionError):
-        return ast.Module([], []), []
-
-
-def _statements_around(code: CodeType) -> list[ast.stmt]:
-    tree, _ = _module(code.co_filename)
-    return [each for each in tree.body if _first_line(each) <= code.co_firstlineno <= (each.end_lineno or 0)]
-
-
-def _first_line(node: ast.stmt | ast.expr) -> int:
-    decorators: list[ast.expr] = getattr(node, "decorator_list", [])
-    return decorators[0].lineno if decorators else node.lineno
+        return []
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

@@ -1,0 +1,98 @@
+"""Everything that a node learns from the code of an entity type, read once so that no call waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from actorkit.analysis.hidden_values import prepare_search
+from actorkit.analysis.identity import Identity, identity_of_state
+from actorkit.analysis.instrumenting import instrumented
+from actorkit.analysis.ordering import fields_used_by_key
+from actorkit.analysis.purity import changes_implicitly, classes_in, may_change, reach
+from actorkit.analysis.set_order import find_use_of_set_order
+from actorkit.analysis.state_code import survives_pickling, uses_other_packages
+from actorkit.analysis.statements import outline_of
+
+_OUTLINES_KEPT: Final = 16
+"""The syntax of more modules would cost memory, and lengthen each run of the garbage collector."""
+
+
+class EntityCode:
+    """The facts about one entity type. Each of them, apart from the identity, chooses between two correct paths."""
+
+    def __init__(self, entity_type: Any) -> None:
+        self.state: Identity | None = None
+        """The identity of the code behind the snapshots. A ``StateActor`` has none."""
+        self.snapshot_identity = b""
+        self.suspects: set[Any] = set()
+        """The handlers and published methods that may change the state without an event."""
+        self.obstacles: dict[str, str] = {}
+        """The reason why an undo log would be incomplete, by the name of the handler."""
+        self.is_doubted = False
+        """True if a live state may differ from a replay. Its snapshots are then made from the journal."""
+        self.set_order = ""
+        """A place where an ``@applies`` method may see the order of a set."""
+        self.takes_by_order = False
+        """True if that place does more than loop over the set, as ``pop`` does."""
+        self.used_by_key: frozenset[str] = frozenset()
+        """The state's dicts whose order no code can see."""
+        if entity_type.keeps_state:
+            return
+        self.state = identity_of_state(entity_type.state)
+        self.snapshot_identity = self.state.digest
+        if entity_type.cls.__in_transactions__:
+            self._read_handlers(entity_type)
+            _prepare_undo(entity_type.state)
+
+    def _read_handlers(self, entity_type: Any) -> None:
+        cls = entity_type.cls
+        state = entity_type.state
+        views = [view.function for view in entity_type.published.values()]
+        methods = [*entity_type.functions.values(), *views]
+        self.suspects = {each for each in methods if may_change(each, cls, state)}
+        self.used_by_key = fields_used_by_key(entity_type)
+        implicit = [each for each in classes_in(state) if changes_implicitly(each, state)]
+        self.set_order, self.takes_by_order = find_use_of_set_order(state)
+        self.is_doubted = bool(implicit or self.suspects or self.set_order) or uses_other_packages(methods, cls, state)
+        for name, function in entity_type.functions.items():
+            changing = [each for each in (function, *views) if each in self.suspects]
+            if self.set_order:
+                self.obstacles[name] = f"ran on a state in which {self.set_order}"
+            elif implicit:
+                what = implicit[0].__qualname__
+                self.obstacles[name] = f"uses {what}, whose properties or special methods have side effects"
+            elif changing:
+                what = f"{cls.__qualname__}.{changing[0].__name__}"
+                self.obstacles[name] = f"runs {what}, which may change the state without an event"
+
+
+def _prepare_undo(state: Any) -> None:
+    """Fill the caches that an undo log and a copy of the state consult."""
+    prepare_search(state)
+    survives_pickling(state)
+    for apply in state.appliers.values():
+        # Code that cannot be followed leaves the log incomplete when it runs.
+        with suppress(Exception):
+            for function, _, _ in reach([apply], state, state):
+                instrumented(function)
+
+
+def read_code(entity_type: Any) -> EntityCode:
+    """Read all code of an entity type, with that of its views, unless that is done."""
+    for view in entity_type.published.values():
+        _ = view.identity
+    code: EntityCode = entity_type.code
+    return code
+
+
+async def read_all_code(types: Iterable[Any]) -> None:
+    """Read the code of these entity types, one in each turn of the loop."""
+    for entity_type in types:
+        if entity_type.cls.__in_transactions__:
+            read_code(entity_type)
+            await asyncio.sleep(0)
+    if outline_of.cache_info().currsize > _OUTLINES_KEPT:
+        outline_of.cache_clear()

@@ -1,0 +1,1 @@
+"""The identity of the code behind snapshots and views."""
