@@ -33,6 +33,8 @@ SUBJECTS = {
         "pydantic_commands",
         "gc_tuning",
         "actor_kinds",
+        "catalogue",
+        "many_types",
     ),
     "postgres": ("durable_on_postgres", "required_standby"),
     "http": ("http_reserve", "http_remote_reserve", "availability", "generated_route"),

@@ -15,6 +15,7 @@ GUARANTEES = TESTS.parent / "docs" / "explanation" / "guarantees.md"
 
 GUARANTEES_LEFT_OUT = {"P17": "only PostgreSQL has the SQL inbox"}
 FOLDERS_LEFT_OUT = {
+    "catalogue": "runs its programs in several processes",
     "chat": "needs a browser",
     "compare": "tests the benchmarks",
     "compiled": "is written for `make test-compiled`",

@@ -1,0 +1,5 @@
+from .base import Carrier
+
+
+class Courier(Carrier):
+    name = "courier"

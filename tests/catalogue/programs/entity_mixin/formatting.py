@@ -1,0 +1,5 @@
+class Formatting:
+    unit = "pieces"
+
+    def with_unit(self, number: int) -> str:
+        return f"{number:,} {self.unit}"

@@ -1,0 +1,2 @@
+def interest(balance: int) -> int:
+    return balance // 50

@@ -1,0 +1,1 @@
+"""Each module adds a charge."""

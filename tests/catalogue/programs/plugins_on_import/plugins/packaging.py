@@ -1,0 +1,6 @@
+from ..registry import charge  # noqa: TID252
+
+
+@charge
+def packaging(units: int) -> int:
+    return 2 * units

@@ -1,0 +1,6 @@
+CHARGES = []
+
+
+def charge(function):
+    CHARGES.append(function)
+    return function

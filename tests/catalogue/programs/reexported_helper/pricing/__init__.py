@@ -1,0 +1,3 @@
+from ._tax import with_tax as gross
+
+__all__ = ["gross"]

@@ -1,0 +1,4 @@
+__all__ = ["PER_CASE", "PER_PALLET"]
+
+PER_CASE = 12
+PER_PALLET = 40 * PER_CASE
