@@ -1,6 +1,6 @@
 """Hashes the top-level statements that some code uses, and the statements that these use in turn.
 
-A class is one statement, so all its members count, whoever calls them. The exception is a *split* class, such as an
+A class is one statement, so all its members count, called or not. The exception is a *split* class, such as an
 entity's: only its named members count, because a new command must not change a view. The hash has no module names, so
 code may move to another file.
 """
