@@ -17,7 +17,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.strain import Strain, end_slice
-from actorkit.errors import JournalError
+from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.archive.log import without_archive
 from actorkit.journal.protocols import Store
 from actorkit.persistence.audit import Audit
@@ -119,6 +119,8 @@ class SnapshotAudit:
             try:
                 if not await self._store.delete_snapshots(name):
                     break
+            except JournalFailed:
+                raise
             except JournalError as error:
                 _log.warning("snapshot.not_removed", type=name, why=str(error))
                 await asyncio.sleep(_FIRST_S)
