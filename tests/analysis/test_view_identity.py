@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from structlog.testing import capture_logs
 
 pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
 
@@ -269,6 +270,16 @@ def test_it_changes_with_the_version_of_a_package_that_the_code_uses(identity, m
     assert identity(SOURCE) == before
     versions["pydantic"] = "3"
     assert identity(SOURCE) != before
+
+
+def test_code_that_cannot_be_read_counts_as_new_each_time(identity, monkeypatch):
+    def fail(text):
+        raise MemoryError
+
+    monkeypatch.setattr("actorkit.analysis.sources.outline_of", fail)
+    with capture_logs() as lines:
+        assert identity(SOURCE) != identity(SOURCE)
+    assert [line["event"] for line in lines] == ["analysis.failed"] * 2
 
 
 def test_an_object_that_cannot_be_inspected_fails_nothing(load):

@@ -105,6 +105,31 @@ def test_each_change_is_repaired(play):
     play(test)
 
 
+class Courier(PersistentActor[Nothing, Touched], name="repaired-courier"):
+    last = 0
+
+    @command
+    def touch(self, last: int) -> None:
+        if last:
+            self.last = last
+        self.emit(Touched())
+
+    @published
+    def shown(self) -> int:
+        return self.last
+
+
+def test_a_view_that_reads_an_attribute_of_the_instance_loses_its_checkpoints(play):
+    async def test(depot):
+        doubted = depot.system.read_model.audit.doubted
+        await depot.system.get(Courier, "a").touch(0)
+        assert doubted == set()
+        await depot.system.get(Courier, "a").touch(5)
+        assert [each.partition("@")[0] for each in doubted] == ["repaired-courier/shown"]
+
+    play(test)
+
+
 def test_a_slow_repair_brings_no_deleted_entity_back(play):
     async def test(depot):
         depot.journal.delay_s = 25
