@@ -99,10 +99,19 @@ def request_token() -> str:
     return visit.all.token
 
 
+def with_cookie_token(token: str) -> str:
+    """Extend a request's token by the writes in its cookie, if it has passed `WriteTokenCookie`."""
+    visit = _visit.get()
+    if visit is None or visit.all.token == _NO_WRITES:
+        return token
+    return writes(token, visit.all.token).token
+
+
 class WriteTokenCookie:
     """ASGI middleware that records each request's writes in a cookie: `app.add_middleware(WriteTokenCookie)`.
 
-    Handlers get the token from `request_token`. A damaged cookie is ignored and deleted.
+    Handlers get the token from `request_token`, and the view routes of an `Api` wait for it by themselves. A damaged
+    cookie is ignored and deleted.
 
     Args:
         app: The ASGI application.

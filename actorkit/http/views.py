@@ -22,6 +22,7 @@ from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import HEARTBEAT, Streams, data_field, prefers_stream
+from actorkit.http.token_cookie import with_cookie_token
 from actorkit.node import ActorSystem
 from actorkit.persistence.indexes import IndexedField
 from actorkit.persistence.published import Published
@@ -175,7 +176,8 @@ class ViewRoute(Route):
             return view, query
         if system.read_model.not_ready:
             raise Problem(503, "unavailable", "This node is still loading its views.", retryable=True)
-        if token := request.call.headers.get(TOKEN_HEADER):
+        token = with_cookie_token(request.call.headers.get(TOKEN_HEADER, ""))
+        if token:
             awaited = view
             if request.allow.only:
                 # A token can name any entity. One without a value may be another user's, so it must not fail the read.

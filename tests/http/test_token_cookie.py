@@ -1,6 +1,7 @@
 """The cookie with a browser's write token, and what the tokens and cursors of a request can reveal."""
 
 from base64 import urlsafe_b64encode
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from hashlib import blake2b
 from random import Random
@@ -16,7 +17,9 @@ from actorkit.errors import ConfigurationError
 from actorkit.http import Allow, Api
 from actorkit.http.token_cookie import WriteTokenCookie, request_token
 from actorkit.ids import PersistenceId
-from actorkit.write_tokens import Scope, token_of
+from actorkit.readmodel import View
+from actorkit.write_tokens import JOINED_MAX, Scope, token_of
+from tests.http.servers import client_of, problem, uvicorn_of
 
 
 class Offered(Event):
@@ -114,6 +117,45 @@ async def test_the_options_of_the_cookie(system):
         await ask_asgi(system, "", "", name="a;b")
     with pytest.raises(ConfigurationError, match="WriteTokenCookie"):
         request_token()
+
+
+def with_cookie_under_asgi(api):
+    return uvicorn_of(WriteTokenCookie(api), lifespan="off")
+
+
+@asynccontextmanager
+async def with_cookie_under_aiohttp(api):
+    app = web.Application()
+    WriteTokenCookie.aiohttp(app)
+    app.add_subapp("/rpc", api.aiohttp())
+    async with HttpServer(app) as server:
+        yield str(server.make_url("/rpc"))
+
+
+@pytest.mark.parametrize(
+    "with_cookie", [with_cookie_under_aiohttp, pytest.param(with_cookie_under_asgi, marks=pytest.mark.slow)]
+)
+async def test_a_view_route_waits_for_the_cookie_and_the_header(system, with_cookie, monkeypatch):
+    awaited = []
+
+    async def caught_up(view, token, *, deadline_s):
+        scope = Scope(token, ["Bid"], 4)
+        awaited.append("".join(id for id in "abc" if scope.covers(f"Bid/{id}")))
+
+    monkeypatch.setattr(View, "caught_up", caught_up)
+    api = Api(system, entities={Bid: [Bid.offer, Bid.rows]}, authorize=lambda call: Allow("ann"))
+    other = token_of(PersistenceId("Bid", "b"))
+    async with with_cookie(api) as base, client_of(base) as http:
+        await http.get("/bid/rows")
+        await http.get("/bid/rows", headers={"Cookie": "actorkit-writes=damaged"})
+        assert awaited == []
+        await http.post("/bid/a/offer", json={"value": 1})
+        await http.get("/bid/rows")
+        await http.head("/bid/rows", headers={"Accept": "text/event-stream"})
+        await http.get("/bid/rows", headers={"X-Consistency-Token": other})
+        await http.get("/bid/rows", headers={"X-Consistency-Token": ",".join([other] * JOINED_MAX)})
+        assert awaited == ["a", "a", "ab", "ab"]
+        assert problem(await http.get("/bid/rows", headers={"X-Consistency-Token": "x"})) == (400, "invalid-token")
 
 
 def cursor_of_0_4_0(code, data, id):
