@@ -42,6 +42,8 @@ __all__ = ["Problem"]
 
 _SEND_AGAIN: Final = "The request was not executed. Send it again later."
 """Replaces an error's own text, which may have the address of a node or a database."""
+_OWN_MEMBERS: Final = ("type", "title", "status", "detail", "retryable")
+"""The members that every problem has."""
 
 
 class Problem(Exception):
@@ -67,7 +69,8 @@ class Problem(Exception):
             detail: An explanation for people.
             retryable: Whether the client may send the same request again.
             headers: Response headers, such as `Retry-After`.
-            members: Additional members of the JSON body. One with a standard name, such as `status`, is in `details`.
+            members: Additional members of the JSON body, such as `instance`. One that every problem has, such as
+                `status`, is moved into `details`.
         """
         super().__init__(status, name, detail)
         self.status = status
@@ -113,7 +116,10 @@ class Problem(Exception):
                 return cls(413, "request-too-large", str(error))
             case Rejected():
                 status = (statuses or {}).get(error.code, 409)
-                return cls(status, error.code, _reason(error), members=error.details)
+                members = error.details
+                if "instance" in members:  # `json` leaves this member alone, so that a program can set it.
+                    members = _nested(members, (*_OWN_MEMBERS, "instance"))
+                return cls(status, error.code, _reason(error), members=members)
             case Overloaded():
                 retry_after_s = max(1, math.ceil(error.retry_after_s))
                 return cls(429, "overloaded", _SEND_AGAIN, retryable=True, headers={"Retry-After": str(retry_after_s)})
@@ -148,10 +154,19 @@ class Problem(Exception):
             "detail": self.detail,
             "retryable": self.retryable,
         }
-        members = dict(self.members)
-        if members.keys() & said.keys():
-            members["details"] = {name: members[name] for name in (*said, "details") if name in members}
-        return msgspec.json.encode({**members, **said}, enc_hook=str)
+        return msgspec.json.encode(_nested(self.members, _OWN_MEMBERS) | said, enc_hook=str)
+
+
+def _nested(members: Mapping[str, Any], reserved: tuple[str, ...]) -> dict[str, Any]:
+    """Move the members with reserved names into the member ``details``, together with a former member of that name."""
+    result = dict(members)
+    if not result.keys().isdisjoint(reserved):
+        moved: dict[str, Any] = {}
+        for name in (*reserved, "details"):
+            if name in result:
+                moved[name] = result.pop(name)
+        result["details"] = moved
+    return result
 
 
 def _broken_checks(error: Any) -> str:

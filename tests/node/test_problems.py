@@ -57,6 +57,15 @@ def test_a_refusal_tells_its_facts_and_has_the_status_that_the_application_gives
     assert body["details"] == {"status": "odd"}
 
 
+def test_only_the_program_sets_the_instance_of_a_problem() -> None:
+    problem = Problem.of(Rejected("It is stopped.", instance="i-17", status="stopped"))
+    assert "instance" not in json.loads(problem.json())
+    problem.members["instance"] = "/requests/1"
+    body = json.loads(problem.json())
+    assert body["instance"] == "/requests/1"
+    assert body["details"] == {"instance": "i-17", "status": "stopped"}
+
+
 def test_an_unknown_outcome_may_be_repeated_where_the_request_has_a_key() -> None:
     assert Problem.of(OutcomeUnknown("pool/p", "late"), keyed=True).retryable
     assert Problem.of(Problem(400, "wrong", "so")).status == 400
