@@ -18,13 +18,13 @@ from actorkit.http import asgi
 from actorkit.http.access import Allow, ApiCall
 from actorkit.http.events import EventsRoute
 from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
-from actorkit.http.failures import log_failure, problem_of
+from actorkit.http.failures import encode_problem, log_failure, problem_of
 from actorkit.http.inputs import Deferred, invalid, read_query
 from actorkit.http.openapi import document
 from actorkit.http.origins import Origins
 from actorkit.http.routes import Admitted, HandlerRoute, Route
 from actorkit.http.runs import run_routes
-from actorkit.http.schemas import encode, with_named_floats, without_sealed
+from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams
 from actorkit.http.views import ViewRoute
@@ -70,7 +70,8 @@ class Api:
             request, and anything else for status 403. For another status, such as 401, it raises a `Problem`.
         origins: The other origins whose pages may use the API, with cookies, such as `https://shop.example.com`. `*`
             allows all origins, without cookies.
-        security: OpenAPI security schemes by name, of which a client uses one. They only describe `authorize`.
+        security: OpenAPI security schemes by name, of which a client uses one. They only describe `authorize`. An
+            OAuth flow may omit `scopes`. A field that OpenAPI does not allow is left out, with a warning.
         start_on_request: Whether an ASGI request starts a system that has never run, for a server without lifespan
             events. Otherwise requests get status 503 until your program starts the system.
         statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
@@ -224,7 +225,7 @@ class Api:
                 log_failure(where, error)
                 problem = Problem(500, "answer-not-encodable", "The request was executed, but its answer is not JSON.")
         headers |= problem.headers | {"Content-Type": problem.media_type}
-        return Response(problem.status, headers, _encode_problem(problem))
+        return Response(problem.status, headers, encode_problem(problem, where))
 
     async def _write(self, route: Route, request: Admitted) -> tuple[int, Any]:
         with writes(request.call.headers.get(TOKEN_HEADER, "")) as written:
@@ -315,12 +316,3 @@ class _Document(Route):
 
 def _not_json() -> Problem:
     return Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
-
-
-def _encode_problem(problem: Problem) -> bytes:
-    try:
-        problem.members = with_named_floats(problem.members)
-        return without_sealed(problem.json())
-    except (TypeError, ValueError):  # JSON has no form for some details, such as a dict whose keys are tuples.
-        detail = problem.detail.encode(errors="replace").decode()
-        return Problem(problem.status, problem.name, detail, retryable=problem.retryable).json()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from actorkit.errors import ActorFailed, ActorkitError, HandlerFailed, OutcomeUnknown, RecoveryFailed
+from actorkit.http.schemas import with_named_floats, without_sealed
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
 
@@ -31,6 +32,18 @@ def problem_of(error: Exception, where: str, statuses: Mapping[str, int], *, wro
         case _:
             pass
     return problem
+
+
+def encode_problem(problem: Problem, where: str) -> bytes:
+    """Return the body. Details that JSON has no form for, such as a dict with boolean keys, are logged as lost."""
+    try:
+        problem.members = with_named_floats(problem.members)
+        return without_sealed(problem.json())
+    except (TypeError, ValueError) as error:
+        if problem.members:
+            _log.warning("http.details_dropped", route=where, problem=problem.name, error=type(error).__name__)
+        detail = problem.detail.encode(errors="replace").decode()
+        return Problem(problem.status, problem.name, detail, retryable=problem.retryable).json()
 
 
 def log_failure(where: str, error: Exception) -> None:

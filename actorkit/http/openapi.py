@@ -9,13 +9,14 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
-from actorkit.errors import ConfigurationError
 from actorkit.http.events import CURSOR, LAST_ID_HEADER
 from actorkit.http.exchange import TOKEN_HEADER
 from actorkit.http.keys import KEY_MAX_CHARS
+from actorkit.http.portable import portable
 from actorkit.http.routes import Route
 from actorkit.http.runs import RunStatus
 from actorkit.http.schemas import REF, Schema, Schemas
+from actorkit.http.security import checked_scheme
 from actorkit.http.streams import EVENT_STREAM
 from actorkit.ids import ENTITY_ID_MAX_CHARS
 from actorkit.problems import Problem
@@ -45,14 +46,6 @@ _LAST_ID: Final = {
     "description": "The id of the last event received. It replaces a lower `after`.",
     "schema": _TEXT | {"pattern": f"^({CURSOR})?$"},
 }
-_SCHEME_FIELDS: Final[dict[str, list[str]]] = {
-    "http": ["scheme"],
-    "apiKey": ["in", "name"],
-    "oauth2": ["flows"],
-    "openIdConnect": ["openIdConnectUrl"],
-    "mutualTLS": [],
-}
-"""The fields that each type of security scheme requires."""
 _PROBLEM: Final = {
     "description": "An error, as in RFC 9457. The details of a rejection are further members.",
     "type": "object",
@@ -62,6 +55,10 @@ _PROBLEM: Final = {
         "status": {"type": "integer"},
         "detail": _TEXT,
         "retryable": {"type": "boolean", "description": "Whether to send the same request again."},
+        "details": {
+            "description": "If a rejection has details named `type`, `title`, `status`, `detail`, `instance` or "
+            "`retryable`, an object with those, and with its detail `details`. Otherwise that detail itself."
+        },
     },
     "required": ["type", "title", "status", "detail", "retryable"],
     "additionalProperties": True,
@@ -85,31 +82,18 @@ def document(
         named = {"operationId": id if ids[id] == 1 else ".".join(route.path), "tags": [route.path[0]]}
         paths[path] = {route.method.lower(): named | _operation(route, schemas) | {"responses": answers}}
     info = {"title": title, "version": version}
-    whole: Schema = {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": schemas.components}}
+    components = {name: portable(schema) for name, schema in schemas.components.items()}
+    whole: Schema = {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": components}}
     if security:
-        whole["components"]["securitySchemes"] = {name: _checked_scheme(name, security[name]) for name in security}
+        whole["components"]["securitySchemes"] = {name: checked_scheme(name, security[name]) for name in security}
         whole["security"] = [{name: []} for name in security]
     return whole
-
-
-def _checked_scheme(name: str, scheme: Mapping[str, Any]) -> Schema:
-    if not (
-        re.fullmatch("[A-Za-z0-9._-]+", name) and isinstance(scheme, Mapping) and scheme.get("type") in _SCHEME_FIELDS
-    ):
-        raise ConfigurationError(
-            f"security has {name!r}: {scheme!r}. Give OpenAPI security schemes under plain names, such as "
-            "{'token': {'type': 'http', 'scheme': 'bearer'}}."
-        )
-    for field in _SCHEME_FIELDS[scheme["type"]]:
-        if field not in scheme:
-            raise ConfigurationError(f"security[{name!r}] lacks {field!r}, which its type requires. Add that field.")
-    return dict(scheme)
 
 
 def _operation(route: Route, schemas: Schemas) -> Schema:
     parameters: list[Any] = [_ID] if route.has_id else []
     for name, each in route.parameters.items():
-        schema = schemas.of(each.type, route.where, is_input=True)
+        schema = portable(schemas.of(each.type, route.where, is_input=True))
         if each.default is not None:
             schema["default"] = each.default
         form = {"content": {_JSON: {"schema": schema}}} if each.is_json else {"schema": schema}
@@ -124,13 +108,14 @@ def _operation(route: Route, schemas: Schemas) -> Schema:
         operation["summary"] = re.sub(r"\s+", " ", doc.partition("\n\n")[0])
         operation["description"] = doc
     if route.body is not None:
+        schema = portable(route.body.describe(schemas))
         # Clients send the content type only with a body.
-        operation["requestBody"] = {"required": True, "content": {_JSON: {"schema": route.body.describe(schemas)}}}
+        operation["requestBody"] = {"required": True, "content": {_JSON: {"schema": schema}}}
     return operation
 
 
 def _responses(route: Route, schemas: Schemas) -> Schema:
-    schema = schemas.of(route.returns, route.where, is_input=False)
+    schema = portable(schemas.of(route.returns, route.where, is_input=False))
     success: Schema = {"description": "The answer.", "content": {_JSON: {"schema": schema}}}
     responses = {"200": success}
     if route.writes:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Flag
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from types import GenericAlias, NoneType
 from typing import Annotated, Any, Final, TypeAlias, Union, cast, get_origin
@@ -42,6 +43,7 @@ _KEYWORDS: Final = {
     "object": {"min_length": "minProperties", "max_length": "maxProperties"},
 }
 """For each JSON type, the keywords of JSON Schema by the names of Pydantic's constraints."""
+_BYTES_FORMATS: Final = {"utf8": "binary", "base64": "base64url", "hex": "base16"}
 
 
 def _model_json(model: Any) -> msgspec.Raw:
@@ -143,10 +145,8 @@ def _add_bounds(node: Node, schema: Schema, named: dict[str, Schema], seen: set[
     if node.origin is Annotated:
         for member in schema.get("anyOf", [schema]):
             for item in node.items:
-                for name, keyword in _KEYWORDS.get(str(member.get("type")), {}).items():
-                    bound = getattr(item, name, None)
-                    if role_of(item) is Role.CHECK and isinstance(bound, int | float | str):
-                        member[keyword] = bound
+                if role_of(item) is Role.CHECK:
+                    _add_check(item, member)
         _add_bounds(node.arguments[0], schema, named, seen)
     elif node.origin is Union:
         parts = [each for each in node.arguments if each.origin is not NoneType]
@@ -154,12 +154,32 @@ def _add_bounds(node: Node, schema: Schema, named: dict[str, Schema], seen: set[
         if len(parts) == len(members) == 1:
             _add_bounds(parts[0], members[0], named, seen)
     elif node.fields:
-        properties = named.get(schema.get("$ref", "").removeprefix(_UNNAMED), {}).get("properties", {})
+        definition = named.get(schema.get("$ref", "").removeprefix(_UNNAMED), {})
         names = getattr(node.origin, "__struct_encode_fields__", node.fields)
+        properties = definition.get("properties", {})
+        if "prefixItems" in definition:  # The fields come last, because a struct's tag precedes them.
+            properties = dict(zip(reversed(names), reversed(definition["prefixItems"]), strict=False))
         for name, field in zip(names, node.fields.values(), strict=True):
             _add_bounds(field, properties.get(name, {}), named, seen)
+    elif "prefixItems" in schema:
+        for argument, part in zip(node.arguments, schema["prefixItems"], strict=False):
+            _add_bounds(argument, part, named, seen)
     elif node.arguments:
         _add_bounds(node.arguments[-1], schema.get("items") or schema.get("additionalProperties") or {}, named, seen)
+
+
+def _add_check(item: Any, schema: Schema) -> None:
+    """Describe one item of Pydantic's metadata in a schema that is no union."""
+    encoder: Any = getattr(item, "encoder", None)
+    if hasattr(encoder, "get_json_format") and schema.get("type") == "string":  # ``Base64Bytes`` and the like
+        schema.pop("contentEncoding", None)
+        schema["format"] = encoder.get_json_format()
+    for name, keyword in _KEYWORDS.get(str(schema.get("type")), {}).items():
+        bound = getattr(item, name, None)
+        if isinstance(bound, int) and schema.get("contentEncoding") == "base64":
+            schema[keyword] = 4 * math.ceil(bound / 3)  # The check counts bytes, and the schema characters.
+        elif isinstance(bound, int | float | str):
+            schema[keyword] = bound
 
 
 def _valid(part: Any) -> Any:
@@ -189,8 +209,24 @@ def _of_model(adopt: Callable[[Schema, dict[str, Schema]], Schema], is_input: bo
     # Only a nested model gets a named definition.
     nested: Any = GenericAlias(list, cls.declared if issubclass(cls, Choice) else cls)
     mode: Any = "validation" if is_input else "serialization"
-    schema = pydantic.TypeAdapter[Any](nested).json_schema(mode=mode, ref_template=_UNNAMED + "{model}")
+    adapter = pydantic.TypeAdapter[Any](nested)
+    schema = adapter.json_schema(mode=mode, ref_template=_UNNAMED + "{model}", schema_generator=_generator())
     return adopt(schema["items"], schema.get("$defs", {}))
+
+
+@cache
+def _generator() -> Any:
+    """Return a generator class that names the encoding of bytes. Pydantic's own ignores hex and ``val_json_bytes``."""
+    from pydantic.json_schema import GenerateJsonSchema
+
+    class Generator(GenerateJsonSchema):
+        def bytes_schema(self, schema: Any) -> Schema:
+            encoding = self._config.ser_json_bytes
+            if self.mode == "validation":
+                encoding = self._config.val_json_bytes
+            return super().bytes_schema(schema) | {"format": _BYTES_FORMATS[encoding]}
+
+    return Generator
 
 
 def _corrected(definition: Schema, parts: list[Any], is_input: bool) -> Schema:
