@@ -276,7 +276,11 @@ class Api:
         if isinstance(body, Problem):
             raise body
         arguments = read_query(query, route.parameters) if query or route.parameters else {}
-        return arguments if route.body is None else route.body.read(body, self._settings) | arguments
+        if route.body is None:
+            return arguments
+        decoded = route.body.read(body, self._settings)
+        decoded.update(arguments)
+        return decoded
 
     async def _allow(self, call: ApiCall) -> Allow:
         answer = self._authorize(call)

@@ -14,10 +14,11 @@ from urllib.parse import parse_qs
 import msgspec
 
 from actorkit.errors import DeclarationError, ValueTooLarge
-from actorkit.http.schemas import REF, Schema, Schemas, encode
+from actorkit.http.schemas import RAW_INPUT, REF, Schema, Schemas, encode
 from actorkit.http.settings import ApiSettings
 from actorkit.problems import Problem
 from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.serialization.given import given_of
 from actorkit.serialization.signatures import Signature
 
 _PARAMETERS_MAX: Final = 200
@@ -51,6 +52,13 @@ def _undecodable(what: str, error: Exception) -> Exception:
             return cause.__cause__
         cause = cause.__cause__ or cause.__context__
     return invalid(f"{what} is invalid: {error}")
+
+
+class Decoded(dict[str, Any]):
+    """The arguments of a request by name."""
+
+    given = b""
+    """The hash of the body, if a validator may have converted it. See ``serialization.given``."""
 
 
 class Deferred(Mapping[str, Any]):
@@ -140,16 +148,33 @@ class Body:
             if root[0] is None and self._schema.get("properties") == {}:
                 root[0] = {}
             check = _Check(self._named, settings.values_max)
-            if fault := check.fault(root, 0, self._schema, settings.depth_max):
-                raise invalid(f"The body is invalid at ${fault}")
-            for parent, key in check.integers:
-                parent[key] = int(parent[key])
-            # The body itself may repeat a name, and only its last value has been checked.
-            return self._decode(msgspec.json.encode(root[0]).decode())
+            fault = check.fault(root, 0, self._schema, settings.depth_max)
+            if fault:
+                return self._read_misfit(root, fault, settings)
+            return self._decoded(root, check)
         except (ValueTooLarge, DeclarationError):
             raise
         except (*UNDECODABLE, TypeError) as error:
             raise _undecodable("The body", error) from None
+
+    def _read_misfit(self, root: list[Any], fault: str, settings: ApiSettings) -> dict[str, Any]:
+        """Read a body that differs from its schema, if it does so only where a validator takes any input."""
+        check = _Check(self._named, settings.values_max, trusts_validators=True)
+        remaining = check.fault(root, 0, self._schema, settings.depth_max)
+        if remaining:
+            raise invalid(f"The body is invalid at ${remaining}")
+        try:
+            return self._decoded(root, check)
+        except ValueTooLarge:
+            raise
+        except Exception:  # noqa: BLE001 - a validator that expects the declared type may raise anything
+            raise invalid(f"The body is invalid at ${fault}") from None
+
+    def _decoded(self, root: list[Any], check: _Check) -> dict[str, Any]:
+        for parent, key in check.integers:
+            parent[key] = int(parent[key])
+        # The body itself may repeat a name, and only its last value has been checked.
+        return self._decode(msgspec.json.encode(root[0]).decode())
 
 
 class _Check:
@@ -159,8 +184,9 @@ class _Check:
     whose time can be exponential for nested unions.
     """
 
-    def __init__(self, named: Mapping[str, Schema], values_max: int) -> None:
+    def __init__(self, named: Mapping[str, Schema], values_max: int, *, trusts_validators: bool = False) -> None:
         self._named = named
+        self._trusts_validators = trusts_validators
         self._values_left = values_max
         self.integers: list[tuple[Any, Any]] = []
         """The container and the key of each number such as ``2.0`` that stands for an integer."""
@@ -185,6 +211,8 @@ class _Check:
     def fault(self, parent: Any, key: Any, schema: Schema, depth: int) -> str:
         """Return the path and the description of the first misfit in ``parent[key]``, or an empty string."""
         value = parent[key]
+        if self._trusts_validators and RAW_INPUT in schema:
+            schema = _ANYTHING
         while "$ref" in schema:
             schema = self._named[schema["$ref"]]
         if members := schema.get("anyOf") or schema.get("oneOf"):
@@ -234,7 +262,10 @@ class Arguments(Body):
         super().__init__(self._describe, self._from_json)
 
     def _from_json(self, text: str) -> dict[str, Any]:
-        return dict(zip(self._names, self._signature.from_json(text, strict=True), strict=True))
+        bound = self._signature.from_json(text, strict=True)
+        arguments = Decoded(zip(self._names, bound, strict=True))
+        arguments.given = given_of(bound)
+        return arguments
 
     def read(self, body: bytes, settings: ApiSettings) -> dict[str, Any]:
         values = self._signature.plain_from_json(body)

@@ -12,7 +12,7 @@ import msgspec
 
 from actorkit.http.access import Allow, ApiCall, Kind
 from actorkit.http.exchange import Exchange
-from actorkit.http.inputs import Arguments, Body, Parameter
+from actorkit.http.inputs import Arguments, Body, Decoded, Parameter
 from actorkit.http.keys import check_key, choose_key, scoped_key, unquoted
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
@@ -31,6 +31,13 @@ class Admitted(msgspec.Struct, frozen=True):
     run: Callable[[Callable[[ActorSystem], Awaitable[Any]]], Awaitable[Any]]
     """Runs a function of the system on the system's event loop."""
     response_headers: dict[str, str]
+
+    @property
+    def given(self) -> bytes:
+        """As ``Decoded.given``."""
+        if isinstance(self.arguments, Decoded):
+            return self.arguments.given
+        return b""
 
     async def key(self, type_name: str) -> str | None:
         """Return the idempotency key to store with the entity or run, if the client has sent one."""
@@ -114,7 +121,7 @@ class HandlerRoute(Route):
             method = getattr(system.get(self.target, request.call.id), self.name)
             if key is not None:
                 method = method.options(idempotency_key=key)
-            with already_checked():
+            with already_checked(request.given):
                 return self._signature.taking_bound(method)(*request.arguments.values())
 
         return 200, await request.run(send)

@@ -14,22 +14,23 @@ import msgspec
 from actorkit.errors import CallError, DeclarationError, OutcomeUnknown, Rejected
 from actorkit.http.access import check_secret
 from actorkit.http.exchange import until_first
-from actorkit.http.inputs import Arguments, Body, Parameter
+from actorkit.http.inputs import Arguments, Body, Decoded, Parameter
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.settings import ApiSettings
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.commands import Method
 from actorkit.problems import Problem
-from actorkit.serialization.checks import already_checked
+from actorkit.serialization.checks import already_checked, checks_of
 from actorkit.serialization.encoding import check_size, read_json
 from actorkit.serialization.exchange import exchanged_encoding
+from actorkit.serialization.given import digest_as_given
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.model.attributes import OWNER
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.state import OPEN_PHASES
-from actorkit.workflow.storage.calls import run_entity, run_handler
+from actorkit.workflow.storage.calls import as_given, run_entity, run_handler
 
 
 class RunStatus(msgspec.Struct):
@@ -88,7 +89,7 @@ class _Start(_RunRoute):
 
         def start(system: ActorSystem) -> Any:
             run = system.get(self.target, request.call.id).with_attributes(**{OWNER: request.allow.user})
-            with already_checked():
+            with already_checked(request.given):
                 return self.target.signature.taking_bound(run.start)(*request.arguments.values())
 
         try:
@@ -143,7 +144,12 @@ class _Message(_RunRoute):
         self._encoding = exchanged_encoding(cls, f"{self.where} cannot be sent to a run")
 
         def decode(text: str) -> dict[str, Any]:
-            return {"value": self._encoding.store(read_json(text, cls, strict=True), self.name)[1]}
+            value = read_json(text, cls, strict=True)
+            with already_checked():
+                arguments = Decoded(value=self._encoding.store(value, self.name)[1])
+            if checks_of(cls).may_convert_json:
+                arguments.given = digest_as_given(f"{self.name} json", text)
+            return arguments
 
         self.body = Body(lambda schemas: schemas.of(cls, self.where, is_input=True), decode)
 
@@ -167,7 +173,8 @@ class _Signal(_Message):
             # ``RunReference.signal`` needs the value of ``about``, and the client has only its hash.
             pid = PersistenceId(self.target.name, request.call.id)
             signal = Method[..., None](system.runner.ends, pid, run_handler(run_entity().signal), key, None)
-            return signal(self.name, value, bytes.fromhex(arguments.get("about", "")))
+            about = bytes.fromhex(arguments.get("about", ""))
+            return as_given(signal(self.name, value, about), {1: request.given})
 
         return 200, await request.run(send)
 
@@ -185,7 +192,8 @@ class _Request(_Message):
         await self.status(request)
 
         def ask(system: ActorSystem) -> Any:
-            return system.get(self.target, request.call.id).ask(request.arguments["value"], idempotency_key=key)
+            with already_checked(request.given):
+                return system.get(self.target, request.call.id).ask(request.arguments["value"], idempotency_key=key)
 
         async with until_first(self._wait_max_s, request.exchange.ended):
             return 200, await request.run(ask)

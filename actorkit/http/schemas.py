@@ -16,8 +16,8 @@ import msgspec
 from msgspec import inspect
 
 from actorkit.errors import DeclarationError
-from actorkit.serialization.checks import ignored_mask, unknown_metadata
-from actorkit.serialization.metadata import Node, Role, TypeGraph, role_of
+from actorkit.serialization.checks import ignored_mask
+from actorkit.serialization.metadata import Node, Role, TypeGraph, class_names, reachable_from, reads_raw_input, role_of
 from actorkit.serialization.model_types import Choice, is_model, storable
 from actorkit.serialization.models import parts_of_type, type_info
 from actorkit.serialization.sealed import Sealed, with_sealed_hidden
@@ -28,6 +28,8 @@ Schema: TypeAlias = dict[str, Any]
 REF: Final = "#/components/schemas/"
 _UNNAMED: Final = "#/unnamed/"
 """The start of a reference to a definition that has no name among the components yet."""
+RAW_INPUT: Final = "x-raw-input"
+"""Marks the schema of a value whose validator gets any JSON first, as a ``BeforeValidator`` does."""
 _RANGE: Final = {
     "gt": "exclusiveMinimum",
     "ge": "minimum",
@@ -93,12 +95,6 @@ class Schemas:
                     f"{where} cannot be in an Api, because it has a sealed value, which a client can neither make nor "
                     "open. List a method without one, or write a route that uses the Vault."
                 )
-        unknown = unknown_metadata(declared)
-        if unknown:
-            raise DeclarationError(
-                f"{where} cannot be in an Api, because the metadata {unknown} would be ignored, and may be a check or "
-                "a mask. Declare those with Pydantic, and a mere label as a string or an enum member."
-            )
         if not is_input:
             masked = ignored_mask(declared)
             if masked:
@@ -147,12 +143,16 @@ def _add_bounds(node: Node, schema: Schema, named: dict[str, Schema], seen: set[
             for item in node.items:
                 if role_of(item) is Role.CHECK:
                     _add_check(item, member)
+        if reads_raw_input(node):
+            _describe_raw_input(node, schema)
         _add_bounds(node.arguments[0], schema, named, seen)
     elif node.origin is Union:
         parts = [each for each in node.arguments if each.origin is not NoneType]
         members = [each for each in schema.get("anyOf", ()) if each.get("type") != "null"]
         if len(parts) == len(members) == 1:
             _add_bounds(parts[0], members[0], named, seen)
+        elif any(map(reads_raw_input, reachable_from(node))):
+            schema[RAW_INPUT] = True
     elif node.fields:
         definition = named.get(schema.get("$ref", "").removeprefix(_UNNAMED), {})
         names = getattr(node.origin, "__struct_encode_fields__", node.fields)
@@ -166,6 +166,22 @@ def _add_bounds(node: Node, schema: Schema, named: dict[str, Schema], seen: set[
             _add_bounds(argument, part, named, seen)
     elif node.arguments:
         _add_bounds(node.arguments[-1], schema.get("items") or schema.get("additionalProperties") or {}, named, seen)
+
+
+def _describe_raw_input(node: Node, schema: Schema) -> None:
+    """Mark a schema, and replace it if the outermost validator says what it takes."""
+    for item in node.items:
+        taken = getattr(item, "json_schema_input_type", None)
+        if "Json" in class_names(item):
+            schema.clear()
+            schema.update(type="string", contentMediaType="application/json")
+        elif taken is not None:
+            with suppress(TypeError):  # There is no such type, or msgspec does not know it.
+                described = msgspec.json.schema(taken)
+                if "$defs" not in described:
+                    schema.clear()
+                    schema.update(described)
+    schema[RAW_INPUT] = True
 
 
 def _add_check(item: Any, schema: Schema) -> None:
@@ -220,11 +236,21 @@ def _generator() -> Any:
     from pydantic.json_schema import GenerateJsonSchema
 
     class Generator(GenerateJsonSchema):
-        def bytes_schema(self, schema: Any) -> Schema:
-            encoding = self._config.ser_json_bytes
+        encoding = "utf8"
+
+        def model_schema(self, schema: Any) -> Schema:
+            option = "ser_json_bytes"
             if self.mode == "validation":
-                encoding = self._config.val_json_bytes
-            return super().bytes_schema(schema) | {"format": _BYTES_FORMATS[encoding]}
+                option = "val_json_bytes"
+            outer = self.encoding
+            self.encoding = schema["cls"].model_config.get(option, "utf8")
+            try:
+                return super().model_schema(schema)
+            finally:
+                self.encoding = outer
+
+        def bytes_schema(self, schema: Any) -> Schema:
+            return super().bytes_schema(schema) | {"format": _BYTES_FORMATS[self.encoding]}
 
     return Generator
 

@@ -335,8 +335,11 @@ class EventCodec:
                 )
             fields = cast("dict[str, Any]", upcast)
         if has_zones:
-            return converted(fields, self.decoded_class(event))
-        return msgspec.convert(fields, self.decoded_class(event), dec_hook=loaded)
+            decoded = converted(fields, self.decoded_class(event))
+        else:
+            decoded = msgspec.convert(fields, self.decoded_class(event), dec_hook=loaded)
+        self.encodings[event].note_decoded(decoded)
+        return decoded
 
     def decoded_class(self, event: type[Event]) -> type[Any]:
         """Return the class to which the records of this event class are decoded."""

@@ -151,6 +151,7 @@ async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, eve
         state: State = await decode_in_slices(opened.state, entity_type.state)
     except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
+    entity_type.state_encoding.note_decoded(state)
     return state
 
 

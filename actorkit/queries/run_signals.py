@@ -12,6 +12,7 @@ from msgspec import inspect
 
 from actorkit.errors import ConfigurationError
 from actorkit.queries.typed_json import read_typed
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import is_model
@@ -87,7 +88,10 @@ def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
     """
     cls = _signal_class(name, workflow)
     try:
-        value, _ = exchanged_encoding(cls, f"{name} cannot be a signal").store(read_typed(json, cls), name)
+        encoding = exchanged_encoding(cls, f"{name} cannot be a signal")
+        signal = read_typed(json, cls)
+        with already_checked():
+            value, _ = encoding.store(signal, name)
         check_size(name, value, GIVEN_MAX_BYTES)
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
         raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None

@@ -21,7 +21,10 @@ Pydantic:
 
 - ``models``: the stored layout of a model, and the hooks that msgspec calls for it.
 - ``model_types``: rewrites annotations that contain models, so that msgspec accepts them.
-- ``checks``: applies constraints and validators outside a model. ``metadata`` finds them in a type.
+- ``checks``: has Pydantic validate a value outside a model. ``metadata`` finds the checks in a type, and ``adapters``
+  describes the type to Pydantic.
+- ``accepted``: remembers decoded records, so that a program can pass them on without a second validation.
+- ``given``: the hash of a call's arguments before their validation.
 - ``union_members``: tells models with equal fields apart in the digest of a call.
 - ``shapes``: preserves the types of the values in a model's ``Any`` fields.
 

@@ -115,10 +115,14 @@ class Encoding:
         """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
         """A fast test that a value is immutable and would be decoded unchanged. False means only "not sure"."""
+        checks = checks_of(declared)
+        self.decode = checks.accepted.noting(self.decode)
+        self.note_decoded: Callable[[Any], None] = checks.accepted.note
+        """Call this for a value that was decoded without ``decode``, so that it is not validated again."""
         self._checks: Checks | None = None
-        if is_checked and not is_state:
-            self._checks = checks_of(declared)
-        if self._checks is not None:
+        if is_checked and not is_state and not checks.is_empty:
+            checks.prepare()
+            self._checks = checks
             self.is_plain = _never
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
@@ -136,6 +140,9 @@ class Encoding:
         too large or too deep. The message names the offending part by its path, which starts with ``name``. A caller
         that has just called ``encode`` passes the result as ``encoded``.
         """
+        if self._checks is not None and limit_depth:
+            value = checked(self._checks, value, name)
+            encoded = b""
         try:
             data = encoded or self.encode(value)
             if len(data) > DEPTH_MAX:  # each level of nesting takes at least one byte
@@ -160,9 +167,17 @@ class Encoding:
                 raise _caused(_too_deep(name), None)
             if why is not None:
                 raise TypeError(why)
-        if self._checks is not None and limit_depth:
-            return self.store(self._checks.apply(decoded, name), name, limit_depth=False)
         return data, decoded
+
+
+def checked(checks: Checks, value: Any, name: str) -> Any:
+    """Apply the checks to a Python value. One that is nested too deeply gets the same error as without checks."""
+    try:
+        return checks.apply(value, name)
+    except (InvalidValue, RecursionError):
+        if is_deeper_than(value, DEPTH_MAX):
+            raise _caused(_too_deep(name), None)
+        raise
 
 
 def _never(value: Any) -> bool:
@@ -179,11 +194,29 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
 
 
 def read_json(text: str | msgspec.Raw, declared: Any, *, strict: bool = False) -> Any:
-    """Read and validate another program's JSON. Unless ``strict``, numbers may be text, and datetimes Unix seconds."""
-    value = msgspec.json.decode(text, type=declared, strict=strict, dec_hook=validated)
-    constructors = checks_of(declared, constructors=True)
-    if constructors is not None:
-        value = constructors.apply(value, "")
+    """Read and validate another program's JSON. Store the result within ``already_checked``.
+
+    Pydantic reads a type that has checks. Other types take numbers as text and datetimes as Unix seconds, unless
+    ``strict``. Raises one of ``UNDECODABLE`` or ``InvalidValue``.
+    """
+    if not isinstance(text, str):
+        text = bytes(text).decode()
+    checks = checks_of(declared)
+    if checks.reads_json:
+        value = checks.from_json(text, "")
+    else:
+        value = decode_json(text, declared, strict)
+    complete(value, text)
+    return value
+
+
+def decode_json(text: str, declared: Any, strict: bool) -> Any:
+    """Read JSON with msgspec, which hands each model to Pydantic."""
+    return msgspec.json.decode(text, type=declared, strict=strict, dec_hook=validated)
+
+
+def complete(value: Any, text: str) -> None:
+    """Prepare a value that was read from this JSON for storing. Raises if it has a date that was misread."""
     # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
     # because the default may change later.
     pending = [value]
@@ -199,13 +232,10 @@ def read_json(text: str | msgspec.Raw, declared: Any, *, strict: bool = False) -
         pending += values_in(part) or ()
     if times_s:
         _reject_compact_dates(text, times_s)
-    return value
 
 
-def _reject_compact_dates(text: str | msgspec.Raw, times_s: set[float]) -> None:
+def _reject_compact_dates(text: str, times_s: set[float]) -> None:
     """Raise if a date without separators has been read as one of these Unix times."""
-    if not isinstance(text, str):
-        text = bytes(text).decode()
     for digits in _COMPACT_DATE.findall(text):
         # Pydantic takes a large number for milliseconds.
         if float(digits) in times_s or float(digits) / 1000 in times_s:

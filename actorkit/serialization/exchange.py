@@ -183,6 +183,7 @@ class ExchangedEncoding(Encoding):
         self.depends_on_schema = plain.depends_on_schema
         self.is_value = plain.is_value
         self.is_plain = plain.is_plain
+        self.note_decoded = plain.note_decoded
         self.encode = self._write
         self.decode = self._read
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import dataclasses
 import enum
 from collections.abc import Iterable, Iterator
-from numbers import Number
-from types import EllipsisType, NoneType, UnionType
+from contextlib import suppress
+from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
-
-import msgspec
 
 from actorkit.serialization.model_types import Choice, is_field_info, is_model
 from actorkit.serialization.values import factories_of, fields_of
@@ -18,48 +16,39 @@ BOUNDS: Final = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_lengt
 """The constraints that msgspec and Pydantic know under the same names."""
 
 _QUALIFIERS: Final = ("Final", "Required", "NotRequired", "ReadOnly")
-_LIBRARIES: Final = ("pydantic", "annotated_types", "typing", "typing_extensions", "annotated_doc", "warnings")
-_DESCRIPTIONS: Final = {"Doc", "DocInfo", "Unit", "deprecated", "WithJsonSchema", "Examples", "SkipJsonSchema", "Tag"}
-_DESCRIBING_KEYS: Final = {"description", "doc", "example", "examples", "help", "label", "title", "unit", "units"}
+_LIBRARIES: Final = ("pydantic", "annotated_types")
 _CONSTRAINTS: Final = {"Gt", "Ge", "Lt", "Le", "MultipleOf", "MinLen", "MaxLen", "Predicate", "Not", "PydanticMetadata"}
+_FIRST_VALIDATORS: Final = {"BeforeValidator", "WrapValidator", "PlainValidator", "ValidateAs", "Json"}
 
 
 class Role(enum.Enum):
     """What one item of metadata does."""
 
-    DESCRIPTION = enum.auto()
+    NONE = enum.auto()
+    """It describes the value, or belongs to another library. PEP 593 asks us to ignore it."""
     CHECK = enum.auto()
     MASK = enum.auto()
-    UNSUPPORTED_CHECK = enum.auto()
-    UNKNOWN = enum.auto()
 
 
 def role_of(item: Any) -> Role:
-    """Classify an item. Library classes are recognized by name, because the libraries are optional."""
-    if isinstance(item, str | bytes | Number | NoneType | EllipsisType | enum.Enum | msgspec.Meta):
-        return Role.DESCRIPTION
-    if item.__class__ is dict and _DESCRIBING_KEYS.issuperset(item):
-        return Role.DESCRIPTION
+    """Classify an item."""
     if is_field_info(item):  # Its constraints are items of their own.
         if item.exclude or getattr(item, "exclude_if", None):
             return Role.MASK
         return role_of(item.discriminator)
-    names = {cls.__name__ for cls in item.__class__.__mro__ if cls.__module__.partition(".")[0] in _LIBRARIES}
-    if names & {*_DESCRIPTIONS, "SerializeAsAny"}:
-        return Role.DESCRIPTION
+    names = class_names(item)
     if names & {"PlainSerializer", "WrapSerializer"}:
         return Role.MASK
-    if "Discriminator" in names:
-        if isinstance(item.discriminator, str):
-            return Role.DESCRIPTION
-        return Role.UNKNOWN
+    if names & {"Tag", "SerializeAsAny"} or isinstance(getattr(item, "discriminator", None), str):
+        return Role.NONE
     if names & _CONSTRAINTS or hasattr(item, "__get_pydantic_core_schema__"):
         return Role.CHECK
-    if "BaseMetadata" in names or (callable(item) and not isinstance(item, type)):
-        return Role.UNSUPPORTED_CHECK
-    if hasattr(item, "__get_pydantic_json_schema__"):
-        return Role.DESCRIPTION
-    return Role.UNKNOWN
+    return Role.NONE
+
+
+def class_names(item: Any) -> set[str]:
+    """Name the classes of an item that Pydantic defines or reads. The libraries are optional, so names must do."""
+    return {cls.__name__ for cls in item.__class__.__mro__ if cls.__module__.partition(".")[0] in _LIBRARIES}
 
 
 @dataclasses.dataclass(eq=False)
@@ -68,13 +57,15 @@ class Node:
 
     origin: Any
     """A class, ``Annotated``, ``Union``, ``Literal`` or ``Any``."""
+    declared: Any
+    """The annotation, as the program has written it."""
     where: str
     items: list[Any] = dataclasses.field(default_factory=list[Any])
-    """The metadata of ``Annotated``, or the values of ``Literal``."""
+    """The metadata of ``Annotated``, with the constraints of each ``Field`` as items of their own."""
     arguments: list[Node] = dataclasses.field(default_factory=list[Any])
     fields: dict[str, Node] = dataclasses.field(default_factory=dict[str, Any])
-    owner: Any = None
-    """The record class in whose field this part stands."""
+    validated_by: Any = None
+    """The enclosing class whose own Pydantic validator applies this part's metadata, such as a model."""
 
 
 class TypeGraph:
@@ -82,41 +73,49 @@ class TypeGraph:
 
     def __init__(self, declared: Any, where: str) -> None:
         self.nodes: list[Node] = []
-        self._named: list[tuple[Any, Node]] = []
+        self._named: list[Node] = []
         """Records and aliases. This is a list because metadata need not be hashable."""
         self.root = self._node(declared, where, None)
 
-    def _node(self, declared: Any, where: str, owner: Any) -> Node:
+    def leading_to(self, targets: Iterable[Node]) -> set[Node]:
+        """Return the ``targets``, and the parts that contain one of them."""
+        found = set(targets)
+        count = 0
+        while count < len(found):
+            count = len(found)
+            found |= {each for each in self.nodes if found.intersection(parts_of(each))}
+        return found
+
+    def _node(self, declared: Any, where: str, validated_by: Any) -> Node:
         origin = get_origin(declared) or declared or NoneType
         given = get_args(declared)
         if isinstance(declared, TypeVar):
-            return self._node(declared.__bound__ or Any, where, owner)
+            return self._node(declared.__bound__ or Any, where, validated_by)
         if isinstance(origin, type):
             if issubclass(origin, Choice):
-                return self._node(origin.declared, where, owner)
+                return self._node(origin.declared, where, validated_by)
         elif hasattr(origin, "__supertype__"):
-            return self._node(origin.__supertype__, where, owner)
+            return self._node(origin.__supertype__, where, validated_by)
         elif given and getattr(origin, "__name__", "") in _QUALIFIERS:
-            return self._node(given[0], where, owner)
-        for key, known in self._named:
-            if key == declared and (known.owner is owner or (_is_record(origin) and _enters(origin, owner))):
+            return self._node(given[0], where, validated_by)
+        if is_record(origin) and not _is_part_of(origin, validated_by):
+            validated_by = None
+        for known in self._named:
+            if known.declared == declared and known.validated_by is validated_by:
                 return known
-        node = Node(origin, where, owner=owner)
+        node = Node(origin, declared, where, validated_by=validated_by)
         self.nodes.append(node)
-        self._fill(node, declared)
+        self._fill(node)
         return node
 
-    def _fill(self, node: Node, declared: Any) -> None:
+    def _fill(self, node: Node) -> None:
         origin = node.origin
-        given = get_args(declared)
+        given = get_args(node.declared)
         if origin is Literal:
-            node.items = list(given)
             return
-        if _is_record(origin):
-            if _enters(origin, node.owner):
-                self._named.append((declared, node))
-                for name, hint in field_types(origin, given).items():
-                    node.fields[name] = self._node(hint, f"{origin.__qualname__}.{name}", origin)
+        if is_record(origin):
+            self._named.append(node)
+            self._fill_record(node)
             return
         if origin is Annotated:
             node.items = list(_flattened(given[1:]))
@@ -124,20 +123,67 @@ class TypeGraph:
         elif origin is UnionType:
             node.origin = Union
         elif hasattr(origin, "__value__"):  # an alias made by ``type``
-            self._named.append((declared, node))
+            self._named.append(node)
             node.origin = Annotated
             given = (substituted(origin.__value__, dict(zip(origin.__type_params__, given, strict=False))),)
-        node.arguments = [self._node(each, node.where, node.owner) for each in given if each is not ...]
+        node.arguments = [self._node(each, node.where, node.validated_by) for each in given if each is not ...]
+
+    def _fill_record(self, node: Node) -> None:
+        validated_by = node.validated_by
+        if validates_itself(node.origin) and not is_model(validated_by):
+            validated_by = node.origin
+        hints: dict[str, Any] = {}
+        # msgspec has resolved the hints of what it stores. In a model, Pydantic also sees the names of a function.
+        with suppress(NameError):
+            hints = field_types(node.origin, get_args(node.declared))
+        for name, hint in hints.items():
+            node.fields[name] = self._node(hint, f"{node.origin.__qualname__}.{name}", validated_by)
 
 
-def _is_record(cls: Any) -> bool:
+def parts_of(node: Node) -> list[Node]:
+    """Return the parts that stand directly inside a part."""
+    return [*node.arguments, *node.fields.values()]
+
+
+def reachable_from(start: Node, *, within_records: bool = True) -> list[Node]:
+    """Return a part, and the parts inside it at any depth. Those inside a model are left out."""
+    found = [start]
+    for node in found:
+        if not is_model(node.origin) and (within_records or not node.fields):
+            found += [each for each in parts_of(node) if each not in found]
+    return found
+
+
+def has_validator(node: Node) -> bool:
+    """Return whether a part has a check that may convert. A bound, a length or a predicate never does."""
+    if validates_itself(node.origin):
+        return not is_validated_when_built(node.origin)
+    return any(role_of(item) is Role.CHECK and item.__class__.__module__ != "annotated_types" for item in node.items)
+
+
+def reads_raw_input(node: Node) -> bool:
+    """Return whether a validator of a part gets the input before its type is checked, and so may take any form."""
+    return any(class_names(item) & _FIRST_VALIDATORS for item in node.items)
+
+
+def is_record(cls: Any) -> bool:
     marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "_fields", "__required_keys__")
     return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
 
 
-def _enters(record: Any, owner: Any) -> bool:
-    """Pydantic applies the metadata of a dataclass in a model."""
-    return is_model(record) or not is_model(owner)
+def is_validated_when_built(cls: Any) -> bool:
+    """Return whether the constructor of a class runs Pydantic, as that of a model or a Pydantic dataclass does."""
+    return is_model(cls) or (hasattr(cls, "__dataclass_fields__") and "__pydantic_validator__" in vars(cls))
+
+
+def validates_itself(cls: Any) -> bool:
+    """Return whether only Pydantic's own reading of a record class has all its checks, such as a validator method."""
+    return is_record(cls) and (is_model(cls) or hasattr(cls, "__pydantic_config__") or has_decorator(cls, "validator"))
+
+
+def _is_part_of(record: Any, validated_by: Any) -> bool:
+    """Return whether the validator of an enclosing class covers a record. It takes a dataclass instance as it is."""
+    return not is_model(record) and (is_model(validated_by) or issubclass(record, dict | tuple))
 
 
 def field_types(cls: Any, given: tuple[Any, ...]) -> dict[str, Any]:
@@ -192,7 +238,7 @@ def _flattened(items: Iterable[Any]) -> Iterator[Any]:
 
 def has_decorator(cls: Any, kind: Literal["validator", "serializer"]) -> bool:
     """Return whether a class other than a model has a method such as a ``field_validator`` of Pydantic."""
-    if not _is_record(cls) or is_model(cls):
+    if not is_record(cls) or is_model(cls):
         return False
     collected = getattr(cls, "__pydantic_decorators__", None)
     if any(getattr(collected, f"{prefix}{kind}s", None) for prefix in ("", "root_", "field_", "model_")):

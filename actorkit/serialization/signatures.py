@@ -12,7 +12,7 @@ from __future__ import annotations
 import collections.abc
 import inspect
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy, deepcopy
 from functools import cached_property
@@ -24,9 +24,18 @@ import msgspec
 
 from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.call_schemas import ValueSchema, value_schema
-from actorkit.serialization.checks import Checks, has_strict_part
-from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
+from actorkit.serialization.checks import Checks, given_digest, skips_checks
+from actorkit.serialization.encoding import (
+    UNDECODABLE,
+    Encoding,
+    are_plain,
+    checked,
+    complete,
+    decode_json,
+    plain_fields,
+)
 from actorkit.serialization.exchange import Exchange, exchanged, has_records, hide_marks
+from actorkit.serialization.given import digest_as_given, given_of, split_digest, with_given
 from actorkit.serialization.marks import marked_arguments
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
@@ -35,7 +44,7 @@ from actorkit.serialization.values import EXACT, NO_DEFAULT, canonical, fields_o
 from actorkit.serialization.varying_defaults import earlier_defaults
 
 DIGEST_BYTES: Final = 16
-"""The length of a digest without the suffix that ``union_members`` may add."""
+"""The length of a digest without the suffixes that ``union_members`` and ``given`` may add."""
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
@@ -100,12 +109,14 @@ class Signature:
         self._plain = plain_fields(info)
         """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
-        self._checks: dict[str, Checks] = {}
-        for name in self._names:
-            checks = Checks(hints[name], f"the parameter {name!r} of {self.where}", is_parameter=True)
-            if not checks.is_empty:
-                self._checks[name] = checks
-                self._plain = (frozenset[type[Any]](),) * len(self._names)
+        checks = {name: Checks(hints[name], f"the parameter {name!r} of {self.where}") for name in self._names}
+        self._checks = {name: each for name, each in checks.items() if not each.is_empty}
+        self._json_checks = {name: each for name, each in checks.items() if each.reads_json}
+        self._may_convert = any(each.may_convert for each in checks.values())
+        self._may_convert_json = any(each.may_convert_json for each in checks.values())
+        for each in self._checks.values():
+            each.prepare()
+            self._plain = (frozenset[type[Any]](),) * len(self._names)
         self.has_checks = bool(self._checks)
         self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
         """A struct class with one field per parameter. It turns a tuple of arguments into a map by name for encoding.
@@ -193,11 +204,13 @@ class Signature:
         values = msgspec.structs.astuple(bound)
         if are_plain(values, self._plain):
             return values
+        given = given_digest.get()
         try:
-            bound = self._arguments.store(bound)[1]
-            if self._checks:
-                bound = self._checked(bound, named)
-            return msgspec.structs.astuple(bound)
+            if self._checks and not skips_checks.get():
+                if self._may_convert:
+                    given = digest_as_given(self.name, named)
+                bound = self._checked(named)
+            return with_given(msgspec.structs.astuple(self._arguments.store(bound)[1]), given)
         except (ValueTooLarge, InvalidValue) as error:
             raise type(error)(self._describe_error(error)) from error.__cause__
         except DeclarationError:
@@ -205,13 +218,13 @@ class Signature:
         except TypeError as error:
             raise TypeError(self._describe_error(error)) from error.__cause__
 
-    def _checked(self, arguments: Any, given: Container[str]) -> Any:
-        """Apply the declared checks to the ``given`` arguments. As in Pydantic, a default is not checked."""
-        values = msgspec.structs.asdict(arguments)
+    def _checked(self, given: Mapping[str, Any]) -> Any:
+        """Validate the ``given`` arguments. As in Pydantic, a default is not validated."""
+        values = dict(given)
         for name, checks in self._checks.items():
             if name in given:
-                values[name] = checks.apply(values[name], name)
-        return self._arguments.store(self._struct(**values))[1]
+                values[name] = checked(checks, given[name], name)
+        return self._struct(**values)
 
     def breaks_checks(self, bound: tuple[Any, ...], is_checked: bool) -> bool:
         """Return whether a stored call would be refused if it were made now.
@@ -227,12 +240,17 @@ class Signature:
         return False
 
     @cached_property
-    def _strict_parameters(self) -> type[msgspec.Struct] | None:
-        """A struct class with only the parameters that are always read strictly, if there are any."""
-        fields = [(each.name, each.type, None) for each in self.parameters if has_strict_part(each.type)]
-        if not fields:
-            return None
-        return msgspec.defstruct(self.name, fields)
+    def _json_struct(self) -> type[msgspec.Struct]:
+        """Like ``_struct``, but leaves the JSON of the parameters that Pydantic reads as it is."""
+        if not self._json_checks:
+            return self._struct
+        fields: list[Any] = []
+        for each in self.parameters:
+            declared = each.type
+            if each.name in self._json_checks:
+                declared = msgspec.Raw
+            fields.append((each.name, declared, msgspec.field(default_factory=each.default_factory)))
+        return msgspec.defstruct(self.name, fields, kw_only=True, forbid_unknown_fields=True)
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         """Encode bound arguments. Defaults are included, because another release may have different ones."""
@@ -253,18 +271,22 @@ class Signature:
             raise TypeError(self._describe_error(error)) from error
 
     def from_json(self, arguments: str, *, strict: bool = False) -> tuple[Any, ...]:
-        """Read arguments from a JSON object. Unless ``strict``, numbers may be text, and datetimes Unix seconds.
+        """Read and validate arguments from a JSON object, as ``read_json`` does for each of them.
 
         Raises ``TypeError`` if the arguments do not match the signature.
         """
         arguments = arguments.removeprefix("\ufeff")
         try:
-            if not strict and self._strict_parameters is not None:
-                read_json(arguments, self._strict_parameters, strict=True)
-            bound = self._arguments.store(read_json(arguments, self._struct, strict=strict))[1]
-            if self._checks:
-                bound = self._checked(bound, msgspec.json.decode(arguments, type=dict[str, msgspec.Raw]))
-            return msgspec.structs.astuple(bound)
+            values = msgspec.structs.asdict(decode_json(arguments, self._json_struct, strict))
+            for name, checks in self._json_checks.items():
+                if isinstance(values[name], msgspec.Raw):
+                    values[name] = checks.from_json(bytes(values[name]), name)
+            complete(values, arguments)
+            bound = msgspec.structs.astuple(self._arguments.store(self._struct(**values))[1])
+            if not self._may_convert_json:
+                return bound
+            members = msgspec.json.decode(arguments, type=dict[str, msgspec.Raw])
+            return with_given(bound, digest_as_given(f"{self.name} json", members))
         except DeclarationError:
             raise
         except (*UNDECODABLE, TypeError) as error:
@@ -287,7 +309,8 @@ class Signature:
         sender's hash of the non-default arguments. Raises ``TypeError`` if the arguments do not match the signature, or
         if dropping would lose a value.
         """
-        digest = digest[:DIGEST_BYTES]
+        if len(digest) > DIGEST_BYTES:
+            return with_given(self.decode_sent(arguments, digest[:DIGEST_BYTES]), split_digest(digest)[1])
         if self._exchange is not None:
             try:
                 if self._exchange.has_events:
@@ -338,6 +361,7 @@ class Signature:
 
     def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
         """Return a hash of the handler's name and of the arguments that differ from their defaults."""
+        given = given_of(bound)
         if self.unmarked is not None:
             bound = self.unmarked(bound)
         values: list[Any] = [self.name]
@@ -345,10 +369,18 @@ class Signature:
             if (value := canonical(bound[place], defaults)) != default:
                 values.append((name, value))
         digest = blake2b(_encode(values), digest_size=DIGEST_BYTES).digest()
-        if self._confusable and defaults is EXACT:
+        if defaults is not EXACT:
+            return digest
+        if self._confusable:
             arguments = self._struct(**dict(zip(self._names, bound, strict=True)))
-            return digest + classes_digest(arguments, self._confusable)
-        return digest
+            digest += classes_digest(arguments, self._confusable)
+        return digest + given
+
+    def sent_digest(self, bound: tuple[Any, ...]) -> bytes:
+        """Return the digest that ``decode_sent`` needs on another node."""
+        if self.has_optional_parts or given_of(bound):
+            return self.digest(bound) + given_of(bound)
+        return b""
 
     def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
         """Yield other digests that the same call may have had earlier, so that a retry is still recognized.
@@ -371,9 +403,12 @@ class Signature:
 
         ``stored`` was saved with an idempotency key, possibly by another release that computed digests differently.
         """
-        exact = self.digest(bound, EXACT)
+        exact, given = split_digest(self.digest(bound, EXACT))
+        stored, given_before = split_digest(stored)
         if len(stored) == len(exact) and stored[DIGEST_BYTES:] != exact[DIGEST_BYTES:]:
             return False
+        if given and given == given_before:
+            return True
         stored = stored[:DIGEST_BYTES]
         if stored == exact[:DIGEST_BYTES] or stored == self.digest(bound):
             return True

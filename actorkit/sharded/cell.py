@@ -28,7 +28,7 @@ from actorkit.persistence.failures import failure_of
 from actorkit.persistence.services import EntityServices
 from actorkit.sharded.activation import Activation, StopReason
 from actorkit.sharded.counts import Counts
-from actorkit.sharded.declaration import ShardedType
+from actorkit.sharded.declaration import SHARDED_QUERY, ShardedType
 from actorkit.sharded.fences import FenceSource
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
@@ -413,7 +413,7 @@ class Cell:
             if error is None:
                 what = "returned a reply that cannot be sent:"
                 # A copy, because a local caller must not share the actor's state, and a remote reply leaves later.
-                call.reply(call.handler.signature.reply.keep(result, "reply")[1])
+                call.reply(_copy_of_reply(call, result))
             elif isinstance(error, Rejected):
                 what = "raised a rejection that cannot be sent:"
                 call.fail(_copy_of(error, str(self.pid)))
@@ -602,6 +602,14 @@ def _start(cls: type[Any], activation: Activation) -> object:
 
 def _stop(activation: Activation) -> object:
     return activation.actor.stopped()
+
+
+def _copy_of_reply(call: Call[Any], reply: object) -> object:
+    """As for an entity, a command's reply must pass its checks, and a query may show any stored value."""
+    encoding = call.handler.signature.reply
+    if call.handler.kind is SHARDED_QUERY:
+        return encoding.keep(reply, "reply")[1]
+    return encoding.store(reply, "reply")[1]
 
 
 def _copy_of(rejection: Rejected, target: str) -> CallError:

@@ -194,7 +194,7 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
         call.key,
         call.trace,
         now_s - call.begun_s,
-        signature.digest(args) if signature.has_optional_parts else b"",
+        signature.sent_digest(args),
         call.fence,
         stamp,
         now_s,

@@ -75,6 +75,7 @@ class Once:
                 f"Step {self.attempt.step!r} has committed a part of its work by itself. Undo that part, delete "
                 f"step_key {outcome.key!r} from {outcome.table}, and then resume the run."
             )
+        self.attempt.has_checked_result = True
         try:
             return self.reply.decode(outcome.result)
         except Exception as error:

@@ -21,6 +21,7 @@ from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCal
 from actorkit.workflow.attempt.retries import failure_of
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.time_limit import TimeLimit
+from actorkit.workflow.attempt.work import encode_result
 from actorkit.workflow.model.failures import mark_permanent
 from actorkit.workflow.model.outcomes import encode_checked_rejection
 from actorkit.workflow.model.texts import error_text
@@ -108,12 +109,12 @@ class LocalAttempt:
             with nullcontext() if tracer is None else tracer.step(call.run, call.step, call.attempt, trace, now_us):
                 result = await invoke(self._services, self.scope, work, trace, lambda: call.key, self._publish)
         except Rejected as rejection:
-            return _encoded(step, rejection)
+            return _encoded(step, rejection, self.scope)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - also sys.exit() or a library's CancelledError is a failure
             return self._failure(error)
-        return _encoded(step, (result,))
+        return _encoded(step, (result,), self.scope)
 
     def _failure(self, error: BaseException) -> AttemptEnd:
         call, step = self._call, POOLS[self._pool].steps.get(self._call.step)
@@ -156,10 +157,11 @@ class LocalAttempt:
         self._listener.published(channel, tail.parts.pop())
 
 
-def _encoded(step: StepFunction[..., Any], reply: tuple[object] | Rejected) -> AttemptEnd:
+def _encoded(step: StepFunction[..., Any], reply: tuple[object] | Rejected, attempt: Attempt) -> AttemptEnd:
     try:
         if isinstance(reply, Rejected):
             return AttemptEnd("rejected", encode_checked_rejection(reply))
-        return AttemptEnd("returned", step.signature.reply.store(reply[0], f"the result of {step.name}")[0])
+        result = encode_result(step.signature.reply, reply[0], step.name, is_checked=attempt.has_checked_result)
+        return AttemptEnd("returned", result)
     except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
         return AttemptEnd("unstorable", error=error_text(error))

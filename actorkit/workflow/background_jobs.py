@@ -21,6 +21,8 @@ from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.checks import already_checked
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.exchange import exchanged
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
@@ -166,6 +168,8 @@ class _JobSignature(Signature):
     def __init__(self, function: Callable[..., Any], step: Signature) -> None:
         super().__init__(function.__module__, function, {})
         self._step = step
+        # The step has validated its result.
+        self.reply = exchanged(self.returns, Encoding(self.returns, self.where, is_checked=False))
         # The digest omits the options, so that a repeated start with other options finds the same job.
         self._by_name = [each for each in self._by_name if each[0] not in JobOptions._fields]
 

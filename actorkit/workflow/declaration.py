@@ -13,8 +13,10 @@ from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
+from actorkit.serialization.given import given_of
 from actorkit.serialization.marks import PREFIX, marked_arguments, stored_arguments
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.function.execution import current_execution
 from actorkit.workflow.function.factories import Declared
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
@@ -100,7 +102,10 @@ class Workflow(Generic[P, R]):
         if PREFIX in arguments:
             arguments = stored_arguments(marked_arguments(arguments))
         check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
-        return Beginning(self.version, arguments, self.signature.digest(bound))
+        given = b""
+        if current_execution() is None:  # A workflow function is deterministic, and so are its validators.
+            given = given_of(bound)
+        return Beginning(self.version, arguments, self.signature.digest(bound), given)
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""

@@ -135,6 +135,8 @@ class Began(_SparseEvent):
     """True in a fork whose copied steps another run has built on. The fork is held before it could reverse them."""
     checks: bool = False
     """Whether the function's calls pass ``serialization.checks``. A history of release 0.4.0 replays without them."""
+    given: bytes = b""
+    """As ``Beginning.given``."""
 
 
 class Progressed(_SparseEvent, name="Told"):
@@ -190,6 +192,8 @@ class Superseded(_SparseEvent):
     """True if this call of ``replace`` overrides an earlier one whose new run has not begun."""
     cause: bytes = b""
     """The tracing data of the ``replace`` call, which becomes ``Began.cause`` of the new run."""
+    given: bytes = b""
+    """As ``Beginning.given``."""
 
 
 class Signalled(_SparseEvent):

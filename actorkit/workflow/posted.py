@@ -14,11 +14,13 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from actorkit.errors import InvalidValue
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.checks import already_checked, has_strict_part
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
 from actorkit.serialization.exchange import exchanged_encoding
+from actorkit.serialization.given import given_of
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.model.beginnings import Beginning
@@ -50,7 +52,7 @@ class PostedCommands:
         self._function = function
         self._signature = signature
         self._begin = signature.taking_bound(beginning)
-        self._signals: dict[str, tuple[Any, Encoding, bool]] = {}
+        self._signals: dict[str, tuple[Any, Encoding]] = {}
         """The signal classes that were looked up so far, each with its encoding, by name."""
 
     def __call__(self, command: str, arguments: str) -> tuple[Any, ...] | None:
@@ -62,7 +64,7 @@ class PostedCommands:
             raise TypeError(f"A run of {self._name} has no command {command!r}. Post one of {', '.join(_COMMANDS)}.")
         if command in ("start", "replace") and not _is_serialized(command, arguments):
             bound = self._signature.from_json(arguments)
-            with already_checked():
+            with already_checked(given_of(bound)):
                 beginning = self._begin(*bound)
             if command == "replace" and "job_" in arguments:
                 given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=dict[str, msgspec.Raw])
@@ -83,13 +85,14 @@ class PostedCommands:
         if signal.name not in self._signals:
             cls = self._class_named(signal.name)
             encoding = exchanged_encoding(cls, f"{signal.name} cannot be a signal")
-            self._signals[signal.name] = storable(cls), encoding, has_strict_part(cls)
-        declared, encoding, is_strict = self._signals[signal.name]
+            self._signals[signal.name] = storable(cls), encoding
+        declared, encoding = self._signals[signal.name]
         try:
-            given = read_json(signal.value, declared, strict=is_strict)
-        except UNDECODABLE as error:
+            given = read_json(signal.value, declared)
+        except (*UNDECODABLE, InvalidValue) as error:
             raise TypeError(f"The value is not a valid {signal.name}: {error}") from error
-        value, _ = encoding.store(given, signal.name)
+        with already_checked():
+            value, _ = encoding.store(given, signal.name)
         check_size(signal.name, value, GIVEN_MAX_BYTES)
         return signal.name, value, b"" if signal.about is None else digest_of(signal.about)
 

@@ -11,8 +11,10 @@ from actorkit.errors import OutcomeUnknown
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration, Method
+from actorkit.serialization.checks import checks_of, given_digest, skips_checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.exchange import exchanged_encoding
+from actorkit.serialization.given import digest_as_given, given_of
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.answers import Receipt
@@ -24,7 +26,7 @@ from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, decode_rejection
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.output import Part, Position, checked_channel, position_after
 from actorkit.workflow.run_context import digest_of
-from actorkit.workflow.storage.calls import run_call, run_entity, run_handler
+from actorkit.workflow.storage.calls import as_given, run_call, run_entity, run_handler
 
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
@@ -79,7 +81,7 @@ class RunCommand(_RunCommand, Generic[P]):
     __slots__ = ()
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
-        return self._method(*self._arguments(*args, **kwargs))
+        return as_given(self._method(*self._arguments(*args, **kwargs)))
 
 
 class SignalCommand(_RunCommand):
@@ -90,12 +92,14 @@ class SignalCommand(_RunCommand):
     def __call__(
         self, signal: object, *, about: object = None, start: Coroutine[Any, Any, bool] | None = None
     ) -> Coroutine[Any, Any, None]:
-        call = cast("Call[None]", self._method(*self._arguments(signal, about)))
+        given = _digest_as_given(signal)
+        call = cast("Call[None]", as_given(self._method(*self._arguments(signal, about)), {1: given}))
         if start is None:
             return call
         call.close()
         handler, args = run_handler(run_entity().start_with), (*_start_arguments(call.pid, start), call.args)
-        return Call(call.target, call.pid, handler, args, call.key, call.deadline_s, call.trace)
+        both = Call[None](call.target, call.pid, handler, args, call.key, call.deadline_s, call.trace)
+        return as_given(both, {2: given_of(call.args)})
 
 
 class RunReference(Generic[P, R]):
@@ -207,10 +211,11 @@ class RunReference(Generic[P, R]):
             deadline_s = _ASK_DEADLINE_S if deadline_s is None else deadline_s
         elif deadline_s is not None:
             raise TypeError(f"A workflow cannot give deadline_s to a request for {self!r}. Use asyncio.timeout.")
+        given = _digest_as_given(request)
         value, _ = kind.value.store(request, type(request).__name__)
         check_size(kind.name, value, GIVEN_MAX_BYTES)
         send = self._method(run_entity().request).options(idempotency_key=idempotency_key, deadline_s=deadline_s)
-        call = cast("Call[Receipt]", send(beginning, attributes, kind.name, value))
+        call = cast("Call[Receipt]", as_given(send(beginning, attributes, kind.name, value), {3: given}))
         return _answer(target, call, kind.reply)
 
     def pause(self, reason: str = "", *, idempotency_key: str | None = None) -> Coroutine[Any, Any, None]:
@@ -485,6 +490,14 @@ def _start_arguments(pid: PersistenceId, start: Coroutine[Any, Any, bool]) -> tu
         if start.pid == pid and start.handler.name in ("start", "start_with") and not any(start.args[2:]):
             return start.args[0], start.args[1] if start.args[1:] else {}
     raise TypeError(f"start= needs a call that starts run {pid}, as in start=run.start(order). Do not await that call.")
+
+
+def _digest_as_given(value: object) -> bytes:
+    """Return the hash of a signal or request before its validation, if that may convert it."""
+    kind = type(value)
+    if skips_checks.get() or not checks_of(kind).may_convert:
+        return given_digest.get()
+    return digest_as_given(kind.__name__, value)
 
 
 def _signal_arguments(signal: object, about: object) -> tuple[str, bytes, bytes]:

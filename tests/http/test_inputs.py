@@ -85,10 +85,18 @@ def test_blank_fields_of_a_form_are_absent():
 @pytest.mark.parametrize(
     "item", [object(), range(5), str.lower, {"max": 5}], ids=["marker", "range", "function", "dict"]
 )
-def test_metadata_that_may_be_a_check_or_mask_is_refused(item, is_input):
-    card = make_dataclass("Card", [("number", Annotated[str, item])])
-    with pytest.raises(DeclarationError, match=r"of Card\.number would be ignored"):
-        Schemas().of(list[card], "Test.take", is_input=is_input)
+def test_metadata_of_other_libraries_is_left_alone(item, is_input):
+    schemas = Schemas()
+    schemas.of(make_dataclass("Card", [("number", Annotated[str, item])]), "Test.take", is_input=is_input)
+    assert schemas.components["Card"]["properties"] == {"number": {"type": "string"}}
+
+
+def test_a_first_validator_gets_json_of_any_form():
+    tags = Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))]
+    assert read(tags, "a,b") == ["a", "b"]
+    assert read(pydantic.Json[list[int]], "[1]") == [1]
+    with pytest.raises(Problem, match="expected array, got integer"):
+        read(tags, 5)
 
 
 @pytest.mark.parametrize("item", [..., b"cents", {"unit": "cents"}, pydantic.SkipValidation])

@@ -33,7 +33,7 @@ COUNTS_MAX = {
     "actorkit/console": 167,
     "actorkit/diff": 46,
     "actorkit/erasure": 17,
-    "actorkit/http": 46,
+    "actorkit/http": 43,
     "actorkit/journal": 534,
     "actorkit/limits": 93,
     "actorkit/operations": 43,
@@ -48,13 +48,13 @@ COUNTS_MAX = {
     "actorkit/schedules": 76,
     "actorkit/serialization": 120,
     "actorkit/sharded": 0,
-    "actorkit/sharding": 22,
+    "actorkit/sharding": 21,
     "actorkit/sql": 19,
     "actorkit/testing": 278,
     "actorkit/transactions": 38,
     "actorkit/wire": 3,
     "actorkit/workers": 110,
-    "actorkit/workflow": 567,
+    "actorkit/workflow": 566,
 }
 """The most compact expressions in each package. The modules directly in ``actorkit`` count as one package."""
 

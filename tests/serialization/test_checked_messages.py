@@ -113,9 +113,9 @@ def posted(declared, value):
 def test_the_inbox_applies_strict():
     assert posted(StrictInt, 5) == 5
     for declared, value in ((StrictInt, "5"), (list[Counted] | None, [{"count": "5"}])):
-        with pytest.raises(TypeError, match="got `str`"):
+        with pytest.raises(TypeError, match="valid integer"):
             posted(declared, value)
-    with pytest.raises(TypeError, match="got `str`"):
+    with pytest.raises(TypeError, match=r"count: .* valid integer"):
         posted_call(entity_type_of(count.runs), "signal", '{"name": "Counted", "value": {"count": "5"}}')
 
 

@@ -1,21 +1,23 @@
 """Constraints and validators outside a Pydantic model apply to new values, and never to stored ones."""
 
+import dataclasses
 import json
+import operator
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Annotated, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import annotated_types
 import msgspec
 import pydantic
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from pydantic import AfterValidator, BaseModel, Field, PositiveInt, StringConstraints, field_validator
 from typing_extensions import Doc
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published, query
-from actorkit.errors import DeclarationError, HandlerFailed, InvalidValue
+from actorkit.errors import DeclarationError, HandlerFailed, InvalidValue, ValueTooLarge
 from actorkit.problems import Problem
+from actorkit.serialization import accepted
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 
@@ -159,26 +161,6 @@ def test_a_check_applies_wherever_it_stands(place):
         posted(-1)
 
 
-@pytest.mark.thorough
-def test_generated_values_get_the_verdict_of_pydantic():
-    declared = Annotated[list[tuple[Name, Annotated[Doubled, Field(le=6)] | None]], Field(max_length=2)]
-    signature = taking(declared)
-    adapter = pydantic.TypeAdapter(declared)
-
-    @settings(max_examples=100)
-    @given(st.lists(st.tuples(st.text(" aB", max_size=3), st.none() | st.integers(0, 4)), max_size=3))
-    def check(value):
-        try:
-            expected = adapter.validate_python(value)
-        except pydantic.ValidationError:
-            with pytest.raises(InvalidValue):
-                signature.bind((value,), {})
-        else:
-            assert signature.bind((value,), {}) == (expected,)
-
-    check()
-
-
 def test_a_model_that_a_route_cannot_build_is_the_clients_fault():
     with pytest.raises(pydantic.ValidationError) as raised:
         Limited(count="secret")
@@ -207,11 +189,27 @@ def test_a_field_is_converted_in_a_copy_and_never_twice():
     box = Box(" Ann")
     assert taking(Box[Name]).bind((box,), {}) == (Box("ann"),)
     assert box.content == " Ann"
-    with pytest.raises(DeclarationError, match=r"Box\.content changes its own result"):
-        taking(Box[Doubled]).bind((Box(1),), {})
+    doubling = taking(Box[Doubled])
+    received = doubling.bind((Box(1),), {})
+    assert received == (Box(2),)
+    assert doubling.bind(received, {}) == (Box(2),)
+    assert doubling.bind((Box(2),), {}) == (Box(4),)
 
 
-def test_only_descriptions_pass_in_silence():
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    "item",
+    ["cents", Doc("cents"), annotated_types.Unit("ct"), Field(title="Cents"), operator.add, Box("a"), {"max": 5}, int],
+    ids=lambda item: type(item).__name__,
+)
+def test_metadata_of_other_libraries_is_left_alone(item):
+    assert taking(Annotated[int, item]).bind((-1,), {}) == (-1,)
+    assert taking(Annotated[PositiveInt, item]).bind((1,), {}) == (1,)
+    with pytest.raises(InvalidValue):
+        taking(Annotated[PositiveInt, item]).bind((-1,), {})
+
+
+def test_a_validator_method_of_a_struct_is_refused():
     class Signed(msgspec.Struct):
         name: str
 
@@ -220,9 +218,121 @@ def test_only_descriptions_pass_in_silence():
         def known(cls, name):
             return name
 
-    taking(Annotated[int, "cents", Doc("cents"), annotated_types.Unit("ct"), Field(title="Cents")])
-    for declared in (Annotated[int, lambda n: n > 0], Annotated[int, annotated_types.Timezone(None)], Signed):
-        with pytest.raises(DeclarationError, match="cannot"):
-            taking(declared)
-    with pytest.warns(UserWarning, match="'value' of Test.take is unknown"):
-        taking(Annotated[int, Box("at most 5")])
+    with pytest.raises(DeclarationError, match="cannot"):
+        taking(Signed)
+
+
+def posted(declared, text):
+    return taking(declared).from_json(f'{{"value": {text}}}')[0]
+
+
+class Card(msgspec.Struct, tag="card", rename="camel"):
+    last_digits: Name
+    scan: bytes = b""
+
+
+class Voucher(msgspec.Struct, tag="voucher", forbid_unknown_fields=True):
+    cents: PositiveInt = 0
+
+
+class Point(msgspec.Struct, array_like=True, tag=1):
+    x: PositiveInt
+    y: int | msgspec.UnsetType = msgspec.UNSET
+
+
+def test_the_json_of_a_struct_keeps_its_tag_names_and_layout():
+    payment = Card | Voucher
+    assert posted(payment, '{"type": "card", "lastDigits": " AB", "scan": "AP8="}') == Card("ab", b"\0\xff")
+    assert posted(payment, '{"type": "voucher"}') == Voucher()
+    assert posted(Voucher, '{"cents": 1}') == Voucher(1)
+    assert posted(Point, "[1, 2, 3]") == Point(2, 3)
+    for declared, text in ((payment, '{"cents": 1}'), (Voucher, '{"euros": 1}'), (Point, "[1, 0, 3]")):
+        with pytest.raises(TypeError):
+            posted(declared, text)
+
+
+def test_bytes_stay_base64_in_json():
+    @pydantic.dataclasses.dataclass
+    class Upload:
+        plain: bytes
+        encoded: pydantic.Base64Bytes
+
+    assert posted(Annotated[bytes, Field(max_length=2)], '"AP8="') == b"\0\xff"
+    upload = posted(Upload, '{"plain": "AP8=", "encoded": "AP8="}')
+    assert upload.plain == b"\0\xff"
+    assert upload.encoded == b"\0\xff"
+
+
+def test_a_decimal_keeps_the_digits_that_a_float_would_lose():
+    assert posted(Annotated[Decimal, Field(gt=0)], "12345678901234567.89") == Decimal("12345678901234567.89")
+
+
+def test_a_first_validator_may_return_the_record():
+    declared = Annotated[Pair, pydantic.BeforeValidator(lambda text: Pair(len(text)))]
+    assert posted(declared, '"abc"') == Pair(3)
+    with pytest.raises(TypeError, match="greater than 0"):
+        posted(declared, '""')
+
+
+@dataclass
+class Order:
+    note: Annotated[str | None, AfterValidator(str.strip)] = None
+    lines: Annotated[list[int], Field(min_length=1)] = dataclasses.field(default_factory=list)
+
+
+def test_an_omitted_field_is_not_validated():
+    assert taking(Order).bind((Order(),), {}) == (Order(),)
+    assert posted(Order, "{}") == Order()
+
+
+def test_an_assigned_field_is_validated_and_the_others_are_not():
+    @dataclass
+    class Size:
+        width: Doubled
+        height: Doubled
+
+    signature = taking(Size)
+    (size,) = signature.bind((Size(1, 1),), {})
+    size.height = 5
+    assert signature.bind((size,), {}) == (Size(2, 10),)
+
+
+def test_what_storing_would_lose_is_still_refused():
+    @dataclass
+    class RushOrder(Order):
+        hours: int = 1
+
+    with pytest.raises(TypeError, match="subclass is not stored"):
+        taking(Order).bind((RushOrder(),), {})
+    with pytest.raises(TypeError, match="colour"):
+        taking(Options).bind(({"count": 1, "colour": "red"},), {})
+
+
+def test_a_value_that_contains_itself_is_too_deep():
+    tree = Tree(1)
+    tree.below.append(tree)
+    with pytest.raises(ValueTooLarge, match="nested too deeply"):
+        taking(Tree).bind((tree,), {})
+
+
+def test_the_validator_of_a_model_does_not_run_again_beside_a_check():
+    class Price(BaseModel):
+        cents: int
+
+        @pydantic.model_validator(mode="after")
+        def with_tax(self):
+            self.cents += 1
+            return self
+
+    (prices,) = taking(Annotated[list[Price], Field(min_length=1)]).bind(([Price(cents=1)],), {})
+    assert prices[0].cents == 2
+
+
+def test_only_records_that_are_in_use_stay_remembered():
+    signature = taking(Box[Doubled])
+    kept = [signature.bind((Box(number),), {}) for number in range(300)]
+    before = len(accepted._entries)
+    for number in range(3_000):
+        signature.bind((Box(number),), {})
+    assert len(accepted._entries) <= before + 100
+    assert [signature.bind(each, {}) for each in kept] == kept

@@ -3,8 +3,9 @@
 import asyncio
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Annotated, Any
 
+from pydantic import AfterValidator, NonNegativeInt
 from sqlalchemy import Column, Integer, MetaData, Table, Text, text
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
@@ -60,7 +61,7 @@ whereabouts = Presence("whereabouts", int)
 
 
 class Deposited(Event):
-    cents: int
+    cents: NonNegativeInt
     note: str
 
 
@@ -97,7 +98,7 @@ class Listing:
 
 class Shopper(PersistentActor[Account, Deposited | Withdrawn | Registered]):
     @command
-    def deposit(self, cents: int, note: str) -> int:
+    def deposit(self, cents: NonNegativeInt, note: Annotated[str, AfterValidator(str.strip)]) -> int:
         self.emit(Deposited(cents, note))
         return self.state.cents
 

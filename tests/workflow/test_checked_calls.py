@@ -43,8 +43,10 @@ async def dine(run: Run, cents: Doubled) -> int:
 
 async def test_a_validator_runs_once_however_a_run_starts():
     beginning = dine.beginning(1)
-    assert posted_call(entity_type_of(dine.runs), "start", '{"cents": 1}')[1] == (beginning,)
-    assert start_call(dine, "r", beginning.arguments).args[0] == beginning
+    (posted,) = posted_call(entity_type_of(dine.runs), "start", '{"cents": 1}')[1]
+    for each in (posted, start_call(dine, "r", beginning.arguments).args[0]):
+        assert each.arguments == beginning.arguments
+        assert each.digest == beginning.digest
     async with ActorSystem("memory://", shards=1) as system:
         job = system.get(charge_double, "j")
         await job.start(1)

@@ -28,6 +28,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.records import decode_outcome, encode_outcome, encode_rejection
+from actorkit.serialization.given import given_of, with_given
 from actorkit.sharded import ShardedActor
 from actorkit.sharded.declaration import addressable_type_of
 from actorkit.testing.simulation.network import Network
@@ -54,6 +55,7 @@ class _ClientCall(msgspec.Struct, frozen=True, array_like=True):
     id: str
     handler: str
     arguments: bytes
+    given: bytes
 
 
 class _ClientRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -145,7 +147,8 @@ class Door:
         for each in request.calls:
             handler = region.handler(each.type, each.handler)
             pid = PersistenceId.checked(each.type, each.id)
-            calls.append(Call(region, pid, handler, handler.signature.decode(each.arguments)))
+            args = with_given(handler.signature.decode(each.arguments), each.given)
+            calls.append(Call(region, pid, handler, args))
         if request.is_transaction:
             call = cast("Call[Any]", atomically(*calls, idempotency_key=request.key, deadline_s=request.deadline_s))
         else:
@@ -218,7 +221,13 @@ class Client:
         number, pid, is_transaction = self._numbers, call.pid, call.handler.kind.is_transaction
         parts = call.args if is_transaction else (call,)
         calls = [
-            _ClientCall(each.pid.type, each.pid.id, each.handler.name, each.handler.signature.encode(each.args))
+            _ClientCall(
+                each.pid.type,
+                each.pid.id,
+                each.handler.name,
+                each.handler.signature.encode(each.args),
+                given_of(each.args),
+            )
             for each in parts
         ]
         within_s = self._deadline_s if call.deadline_s is None else call.deadline_s

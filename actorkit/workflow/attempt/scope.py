@@ -30,6 +30,7 @@ class Attempt:
     __slots__ = (
         "claim",
         "digests",
+        "has_checked_result",
         "is_cancelled",
         "limit",
         "number",
@@ -52,6 +53,8 @@ class Attempt:
         self.claim: Claim | None = None
         self.digests: Callable[[], Iterable[bytes]] = tuple
         """With a ``claim``, returns the hash of the step's arguments, and then the hashes that they may have had."""
+        self.has_checked_result = False
+        """True once the step's SQL transaction has validated and stored the result."""
         self.is_cancelled = False
         """True once the attempt's result is unwanted. A step in a thread reads it through ``step_cancelled``."""
         self.progress = b""

@@ -12,6 +12,7 @@ import msgspec
 from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.retries import Retry
@@ -263,3 +264,12 @@ class Step(Generic[T]):
     def is_repeatable(self, outcome: StepOutcome) -> bool:
         """Return True if starting the step again would give the same outcome."""
         return self.is_command and (not outcome.rejection or decode_rejection(outcome.rejection).remembered)
+
+
+def encode_result(encoding: Encoding, result: object, step: str, *, is_checked: bool) -> bytes:
+    """Validate and encode what a step has returned. ``is_checked`` is ``Attempt.has_checked_result``."""
+    name = f"the result of {step}"
+    if not is_checked:
+        return encoding.store(result, name)[0]
+    with already_checked():
+        return encoding.store(result, name)[0]

@@ -29,6 +29,8 @@ class Beginning(msgspec.Struct, frozen=True):
     version: int
     arguments: bytes
     digest: bytes
+    given: bytes = b""
+    """The hash of the arguments before their validation; see ``serialization.given``. No digest includes it."""
 
 
 def without_marks(argument: Any) -> Any:
@@ -55,12 +57,12 @@ def exact_digest(signature: Signature, beginning: Beginning) -> bytes:
     return beginning.digest
 
 
-def has_digest(signature: Signature, beginning: Beginning, stored: bytes) -> bool:
-    """Return True if ``stored`` is the hash of the arguments in ``beginning``.
+def has_digest(signature: Signature, beginning: Beginning, stored: bytes, given: bytes) -> bool:
+    """Return True if ``stored`` is the hash of the arguments in ``beginning``, or ``given`` of their original form.
 
     A default such as ``date.today`` may have had another value when the hash was stored. Such a hash matches too.
     """
-    if stored == beginning.digest:
+    if stored == beginning.digest or (given and given == beginning.given):
         return True
     with suppress(TypeError):
         if stored == signature.digest(signature.decode_sent(beginning.arguments, beginning.digest), EXACT):

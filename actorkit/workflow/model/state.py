@@ -74,6 +74,7 @@ class RunState(State):
     attempt: int = 0
     error: str = ""
     digest: bytes = b""
+    given: bytes = b""
     began_at: int = 0
     began_us: int = 0
     rules: int = RULES
@@ -162,6 +163,7 @@ class RunState(State):
             self.parents = [event.parent]
         self.channels = {channel: (published, 0) for channel, (published, _) in self.channels.items()}
         self.digest, self.next = event.digest, None
+        self.given = event.given
         self._reseed(event.seed)
         self.signals, self.next_signals = self.signals + self.next_signals, []
         self.result = self.rejection = b""
@@ -217,7 +219,8 @@ class RunState(State):
 
     @applies(Superseded)
     def supersede(self, event: Superseded) -> None:
-        self.next, self.next_signals = Beginning(event.version, event.arguments, event.digest), []
+        self.next = Beginning(event.version, event.arguments, event.digest, event.given)
+        self.next_signals = []
         self.next_cause = event.cause
 
     @applies(Committed)

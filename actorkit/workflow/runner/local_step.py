@@ -238,6 +238,7 @@ class LocalStep(TaskStep):
             with tracing.tracer.step(stream, step.name, self.attempt, step.trace, services.clock.wall_us()):
                 return await invoke(services, attempt, work, step.trace, key, publish)
         finally:
+            self.has_checked_result = attempt.has_checked_result
             services.step_seconds.observe(services.loop.time() - began_s)
 
     def _publish(self, attempt: Attempt, part: bytes, channel: str) -> None:

@@ -8,6 +8,7 @@ from functools import partial
 
 from actorkit.errors import Rejected
 from actorkit.workflow.attempt.retries import failure_of
+from actorkit.workflow.attempt.work import encode_result
 from actorkit.workflow.model.outcomes import encode_checked_rejection
 from actorkit.workflow.model.texts import error_text
 from actorkit.workflow.runner.open_step import ABANDONED, OpenStep
@@ -22,6 +23,8 @@ class TaskStep(OpenStep):
     """The attempt's result, wrapped as ``(result,)``, or the error that the attempt raised."""
     is_interrupted: bool = False
     """True if the running attempt was cancelled because it outlasted the grace period of its shard."""
+    has_checked_result: bool = False
+    """As ``Attempt.has_checked_result``."""
 
     async def _perform(self) -> object:
         """Do the work of one attempt, and return the step's result."""
@@ -97,7 +100,7 @@ class TaskStep(OpenStep):
             if isinstance(reply, Rejected):
                 stored = b"", encode_checked_rejection(reply)
             else:
-                stored = step.reply.store(reply[0], f"the result of {step.name}")[0], b""
+                stored = encode_result(step.reply, reply[0], step.name, is_checked=self.has_checked_result), b""
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             if not self.is_stopped:
                 # The step has had its effect. Another attempt would repeat that, and fail in the same way.

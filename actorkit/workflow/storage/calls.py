@@ -5,13 +5,16 @@ The calling program need not declare the run's workflow, because all runs have t
 
 from __future__ import annotations
 
+from collections.abc import Coroutine, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE, Call, CallTarget, Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.given import digest_as_given, with_given
+from actorkit.workflow.model.beginnings import Beginning
 
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
@@ -58,3 +61,19 @@ def run_message(
 ) -> Call[None]:
     """Create a message to a run, for an entity to pass to ``self.send``. ``run`` has the form ``workflow/id``."""
     return run_call(NOWHERE, PersistenceId.parse(run), method, *args, **kwargs)
+
+
+def as_given(made: Coroutine[Any, Any, R], given: Mapping[int, bytes] | None = None) -> Coroutine[Any, Any, R]:
+    """Let the key of a run's command match a retry whose validators have converted its values differently.
+
+    The command's arguments hold those values encoded. ``given`` has their hashes from before validation, by position.
+    A ``Beginning`` has its own.
+    """
+    call = cast("Call[R]", made)
+    originals = {place: digest for place, digest in (given or {}).items() if digest}
+    if call.args and call.args[0].__class__ is Beginning and call.args[0].given:
+        originals[0] = call.args[0].given
+    if originals:
+        arguments = [originals.get(place, each) for place, each in enumerate(call.args)]
+        call.args = with_given(call.args, digest_as_given(call.handler.name, arguments))
+    return made

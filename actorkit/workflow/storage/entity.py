@@ -148,9 +148,10 @@ class RunEntity(
         Raises ``Rejected`` if it was started with other arguments.
         """
         state = self.state
+        latest = state.next or state
         if not state.phase:
             self._begin(beginning)
-        elif not has_digest(self.workflow.signature, beginning, (state.next or state).digest):
+        elif not has_digest(self.workflow.signature, beginning, latest.digest, latest.given):
             raise Rejected(
                 f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
             )
@@ -234,7 +235,9 @@ class RunEntity(
             dropped = {id: False for id in map(request_id, state.next_signals) if id}
             for answer in closing_answers(self._entity.stream, dropped, (), "was replaced"):
                 self.emit(answer)
-        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
+        self.emit(
+            Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause, beginning.given)
+        )
         if not state.committed and not has_cancel(state.signals):
             self._add_signal()
         self._wake()
@@ -590,7 +593,7 @@ class RunEntity(
         if progress.again is not None and state.next is None:
             self._close_requests(state.signals, "restarted")
             # Keep the first digest, because a repeated ``start`` has the run's first arguments.
-            self._begin(progress.again, first_digest=state.digest)
+            self._begin(msgspec.structs.replace(progress.again, given=state.given), first_digest=state.digest)
             return True
         if progress.phase == Phase.HELD and not set(progress.tickets).issubset(state.tickets):
             # Attempts on workers go on, and a later ``terminate`` or ``rewind`` must wait for them.

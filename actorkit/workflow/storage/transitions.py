@@ -210,6 +210,8 @@ class RunTransitions(PersistentActor[S, Any]):
             began = msgspec.structs.replace(began, checks=True)
         else:
             environment.report_earlier_rules(entity.stream)
+        if beginning.given:
+            began = msgspec.structs.replace(began, given=beginning.given)
         if restarts:
             began = msgspec.structs.replace(began, restarts=restarts)
         self.emit(began)
