@@ -32,12 +32,36 @@ from actorkit.sharding.shard import Shard
 from actorkit.sharding.subscribers import EntitiesChanged, EntitiesFollowed, Subscribers
 
 _PAGE_EVENTS: Final = 100
+_FIRST_PAGE_EVENTS: Final = 16
+_PAGE_BYTES: Final = 1 << 18
+"""A page ends with the event that reaches this size. A stalled reader holds one page."""
 _READS_MAX: Final = 2
 """The maximum number of concurrent reads of a partition, so that followers leave connections free for commands."""
 _TICK_S: Final = 0.5
 _POLLS_PER_TICK_MAX: Final = 500
 _STREAMS_PER_MESSAGE_MAX: Final = 500
 _HERE: Final = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Page:
+    """Consecutive events of one entity."""
+
+    records: list[Recorded]
+    is_last: bool
+    next_limit: int
+    """The number of events to read next. The journal limits a read in events, so the limit adapts to their size."""
+
+    @classmethod
+    def of(cls, records: list[Recorded], limit: int) -> _Page:
+        """Keep as many of the records as fit. ``limit`` is the number that the journal was asked for."""
+        size_bytes = 0
+        for count, record in enumerate(records, 1):
+            size_bytes += len(record.payload) + len(record.metadata) + len(record.outcome or b"")
+            if size_bytes >= _PAGE_BYTES:
+                return cls(records[:count], is_last=False, next_limit=count)
+        # The limit grows in steps, or each small event between large ones would cause a read of a hundred large ones.
+        return cls(records, is_last=len(records) < limit, next_limit=min(2 * limit, _PAGE_EVENTS))
 
 
 @dataclass(eq=False, slots=True)
@@ -50,10 +74,10 @@ class _EntityFeed:
     changes: int = 0
     """A counter that each notification and each poll raises. If it grows during a read, the reader reads again."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
-    reads: dict[tuple[int, int], asyncio.Task[list[Recorded]]] = field(default_factory=dict[Any, Any])
+    reads: dict[tuple[int, int, int], asyncio.Task[_Page]] = field(default_factory=dict[Any, Any])
     """The journal reads in progress, so that readers at the same version can share one.
 
-    The key is the version after which the read starts, and the value of ``changes`` at that time.
+    The key is the version after which the read starts, its limit, and the value of ``changes`` at that time.
     """
 
     def wake(self) -> None:
@@ -114,18 +138,20 @@ class EventFeeds:
             return
         feed = self._join(stream)
         try:
-            if after and not await self._page(feed, after - 1) and not self._is_closed:
+            if after and not (await self._page(feed, after - 1, 1)).records and not self._is_closed:
                 version = await last_sequence(self._journal, stream)
                 raise VersionNotReached(stream, after, min(version, after - 1))
+            limit = _FIRST_PAGE_EVENTS
             while not self._is_closed:
                 changes = feed.changes
-                page = await self._page(feed, after)
-                for record in page:
+                page = await self._page(feed, after, limit)
+                for record in page.records:
                     check_sound(record)
                     after = record.sequence
                     if record.type:  # A command that only sends a message takes a version too.
                         yield _envelope(entity_type, record)
-                is_caught_up = len(page) < _PAGE_EVENTS
+                is_caught_up = page.is_last
+                limit = page.next_limit
                 del page
                 if is_caught_up and feed.changes == changes:
                     await feed.changed.wait()
@@ -145,28 +171,29 @@ class EventFeeds:
 
     # ---------------------------------------------------------------------------------------------------- reading
 
-    async def _page(self, feed: _EntityFeed, after: int) -> list[Recorded]:
-        key = after, feed.changes
+    async def _page(self, feed: _EntityFeed, after: int, limit: int) -> _Page:
+        key = after, limit, feed.changes
         if key not in feed.reads:
 
-            def forget(task: asyncio.Task[list[Recorded]]) -> None:
+            def forget(task: asyncio.Task[_Page]) -> None:
                 del feed.reads[key]
                 if not task.cancelled():
                     task.exception()  # All of its readers may have gone.
 
             with call_context.detached():
-                feed.reads[key] = self._loop.create_task(self._read(feed, after), name="actorkit.events")
+                feed.reads[key] = self._loop.create_task(self._read(feed, after, limit), name="actorkit.events")
             feed.reads[key].add_done_callback(forget)
         return await asyncio.shield(feed.reads[key])
 
-    async def _read(self, feed: _EntityFeed, after: int) -> list[Recorded]:
+    async def _read(self, feed: _EntityFeed, after: int, limit: int) -> _Page:
         """Read a page of the entity's events. Retry during a journal outage, for as long as the entity has readers."""
         while True:
             async with self._reading.of_shard(feed.shard.number):
                 if self._is_closed or not feed.readers:
-                    return []
+                    return _Page.of([], limit)
                 try:
-                    return await self._journal.read_stream(feed.stream, after=after, limit=_PAGE_EVENTS)
+                    records = await self._journal.read_stream(feed.stream, after=after, limit=limit)
+                    return _Page.of(records, limit)
                 except JournalUnavailable:
                     await asyncio.sleep(_TICK_S)
 

@@ -24,6 +24,23 @@ class Noted(Event):
     number: int
 
 
+class Pasted(Event):
+    text: str
+
+
+class Clippings(State):
+    @applies(Pasted)
+    def pasted(self, event: Pasted) -> None:
+        pass
+
+
+class FollowedScrapbook(PersistentActor[Clippings, Pasted]):
+    @command
+    def paste(self, *, sizes: list[int]) -> None:
+        for size in sizes:
+            self.emit(Pasted("x" * size))
+
+
 class Notes(State):
     count: int = 0
 
@@ -125,6 +142,36 @@ async def test_a_slow_reader_falls_behind_a_burst_and_catches_up_without_holding
     await asyncio.gather(*(system.get(FollowedDiary, "d").note(numbers=[number]) for number in range(500)))
     assert numbers(await asyncio.wait_for(fast, 0.1)) == list(range(500))
     assert numbers([await first, *await take(slow, 499)]) == list(range(500))
+
+
+@pytest.mark.parametrize(
+    "sizes",
+    [[100_000] * 60, [1] * 40 + [100_000] * 60 + [1] * 200, [270_000, 1] * 30],
+    ids=["large", "small-large-small", "alternating"],
+)
+async def test_a_stalled_reader_holds_few_large_events_and_misses_none(actor_system, monkeypatch, sizes):
+    system = await actor_system(FollowedScrapbook)
+    await system.get(FollowedScrapbook, "s").paste(sizes=sizes)
+    read_stream = system.store.read_stream
+    payloads = []
+
+    async def read_copies(*args, **kwargs):
+        page = [replace(each, payload=bytearray(each.payload)) for each in await read_stream(*args, **kwargs)]
+        payloads.extend(each.payload for each in page if len(each.payload) > 1_000)
+        return page
+
+    def references():
+        return [sys.getrefcount(each) for each in payloads]
+
+    monkeypatch.setattr(system.store, "read_stream", read_copies)
+    async with aclosing(system.events(FollowedScrapbook, "s")) as events:
+        seen = await take(events, sizes.index(max(sizes)) + 1)
+        while_stalled = references()
+        seen += await take(events, len(sizes) - len(seen))
+    held = sum(stalled > later for stalled, later in zip(while_stalled, references(), strict=False))
+    assert 1 <= held <= 3
+    assert [len(each.event.text) for each in seen] == sizes
+    assert len(payloads) <= 3 * sizes.count(max(sizes)), "large events are not read again for each page"
 
 
 async def test_a_cancelled_reader_frees_its_place_and_does_not_disturb_another(actor_system):
