@@ -16,7 +16,7 @@ from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
-from actorkit.remoting.security import is_any_address
+from actorkit.remoting.security import dialable, is_any_address
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
@@ -71,11 +71,13 @@ def remoting_for(
         )
     listen = listen or f"{store.local_host}:0"
     host, _, port = listen.rpartition(":")
+    if not advertise and is_any_address(listen):
+        host = store.local_host
     if transport is None:
         transport = AiohttpTransport(settings, tls=tls) if store.capabilities.multi_process else NoTransport()
     return Remoting(
         node=node,
-        address=advertise or f"{store.local_host if is_any_address(listen) else host}:{port}",
+        address=dialable(advertise or f"{host}:{port}"),
         transport=transport,
         randomness=randomness,
         secret=store.secret or None,

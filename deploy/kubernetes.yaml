@@ -110,9 +110,12 @@ spec:
             # So long a node that is to end serves on, until nobody sends it new requests any more.
             - name: ACTORKIT_LEAVE_DELAY_S
               value: "5"
+            # The host * means all IPv4 and IPv6 addresses.
+            - name: ACTORKIT_HTTP
+              value: "*:8080"
             # For the probes, which need no token, and for Prometheus, which sends it.
             - name: ACTORKIT_OPERATIONS
-              value: 0.0.0.0:9180
+              value: "*:9180"
             # Also from loopback, where the requests of a service mesh arrive.
             - name: ACTORKIT_OPERATIONS_ACCESS
               value: token
@@ -121,6 +124,14 @@ spec:
               containerPort: 8080
             - name: operations
               containerPort: 9180
+          # Allows 10 minutes for imports and for opening the journal. The other probes begin once this one has passed.
+          startupProbe:
+            httpGet:
+              path: /health/live
+              port: operations
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
           # Only the process itself counts: neither storage nor other nodes get better by a restart of this one.
           livenessProbe:
             httpGet:

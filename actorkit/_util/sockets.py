@@ -1,4 +1,4 @@
-"""Asks the operating system how long data has waited in a socket."""
+"""Helpers for TCP sockets: the host to bind, and how long data has waited."""
 
 from __future__ import annotations
 
@@ -10,6 +10,13 @@ from typing import Final
 
 _LAST_DATA_RECEIVED_MS: Final = struct.Struct("=52xI")
 """The start of Linux's ``struct tcp_info``, up to ``tcpi_last_data_recv``. The kernel only adds fields at its end."""
+
+
+def host_to_bind(host: str) -> str | None:
+    """Return the host for ``getaddrinfo``, where ``None`` means all IPv4 and IPv6 addresses. Only glibc knows ``*``."""
+    if host in ("", "*"):
+        return None
+    return host
 
 
 def unread_s(transport: asyncio.BaseTransport) -> float:

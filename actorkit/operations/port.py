@@ -19,6 +19,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from actorkit._util.sockets import host_to_bind
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventError
@@ -244,7 +245,8 @@ async def _listening_sockets(host: str, port: int) -> list[socket.socket]:
 
     Processes that start together can all bind one port, and only ``listen`` then fails. uvloop ignores that error.
     """
-    bound = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
+    loop = asyncio.get_running_loop()
+    bound = await loop.create_server(asyncio.Protocol, host_to_bind(host), port, start_serving=False)
     with closing(bound), ExitStack() as on_error:
         sockets = [on_error.enter_context(each.dup()) for each in bound.sockets]
         for each in sockets:

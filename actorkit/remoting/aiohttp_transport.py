@@ -16,6 +16,7 @@ import aiohttp
 import structlog
 from aiohttp import web
 
+from actorkit._util.sockets import host_to_bind
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConnectionFailed
 from actorkit.remoting.security import host_and_port
@@ -193,7 +194,7 @@ class AiohttpTransport:
         self._strangers = _Strangers(server, self._admit, self._settings)
         context = None if self._tls is None else self._tls.server
         loop = asyncio.get_running_loop()
-        self._listener = await loop.create_server(self._strangers, host, port, backlog=256, ssl=context)
+        self._listener = await loop.create_server(self._strangers, host_to_bind(host), port, backlog=256, ssl=context)
         bound_host, bound_port = self._listener.sockets[0].getsockname()[:2]
         if ":" in bound_host:
             return f"[{bound_host}]:{bound_port}"

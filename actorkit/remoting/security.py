@@ -34,6 +34,20 @@ def host_and_port(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def dialable(address: str) -> str:
+    """Return the address with brackets around an IPv6 host and no other, as a URL needs it. Invalid text is unchanged.
+
+    A template such as ``[$(POD_IP)]:9080`` then works for both families.
+    """
+    try:
+        host, port = host_and_port(address)
+    except ConfigurationError:
+        return address
+    if ":" in host:
+        return f"[{host}]:{port}"
+    return f"{host}:{port}"
+
+
 def is_loopback(address: str) -> bool:
     """Return whether only this machine can reach the address. The only host name that counts is ``localhost``."""
     host, _ = host_and_port(address)

@@ -7,7 +7,7 @@
 #   kubectl exec deploy/thumbnails-node -- python start_jobs.py 100
 #
 # Workers need no Service. A network policy must let them reach PostgreSQL and the nodes' pods; give the nodes a fixed
-# port for that with --listen. ../kubernetes.yaml has a disruption budget for nodes, and the token for Prometheus.
+# port for that with --listen "*:9080". ../kubernetes.yaml has a disruption budget for nodes, and the token for Prometheus.
 
 # How Prometheus finds the nodes, which report the pool's metrics.
 apiVersion: v1
@@ -63,9 +63,20 @@ spec:
                 secretKeyRef:
                   name: thumbnails-journal
                   key: url
+            # The host * means all IPv4 and IPv6 addresses.
+            - name: ACTORKIT_OPERATIONS
+              value: "*:9180"
           ports:
             - name: operations
               containerPort: 9180
+          # Allows 10 minutes for imports and for opening the journal. The other probes begin once this one has passed.
+          startupProbe:
+            httpGet:
+              path: /health/live
+              port: operations
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
           livenessProbe:
             httpGet:
               path: /health/live
@@ -129,9 +140,20 @@ spec:
                 secretKeyRef:
                   name: thumbnails-journal
                   key: url
+            # The host * means all IPv4 and IPv6 addresses.
+            - name: ACTORKIT_OPERATIONS
+              value: "*:9180"
           ports:
             - name: operations
               containerPort: 9180
+          # Allows 10 minutes for imports and for opening the journal. The other probes begin once this one has passed.
+          startupProbe:
+            httpGet:
+              path: /health/live
+              port: operations
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
           livenessProbe:
             httpGet:
               path: /health/live

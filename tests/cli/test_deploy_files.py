@@ -52,7 +52,7 @@ def in_kubernetes():
     [container] = deployment["spec"]["template"]["spec"]["containers"]
     ports = {each["name"]: each["containerPort"] for each in container["ports"]}
     probes = []
-    for name in ("livenessProbe", "readinessProbe"):
+    for name in ("startupProbe", "livenessProbe", "readinessProbe"):
         request = container[name]["httpGet"]
         url = f"http://127.0.0.1:{ports[request['port']]}{request['path']}"
         probes.append(["python", "-c", f"import urllib.request; urllib.request.urlopen({url!r})"])
@@ -113,10 +113,11 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
 
     def here(text):
         """Stand in for the container's own network."""
-        return re.sub(r"[\d.]+:(8080|9180)", lambda found: f"127.0.0.1:{ports[found[1]]}", text)
+        return re.sub(r"[\d.*]+:(8080|9180)", lambda found: f"127.0.0.1:{ports[found[1]]}", text)
 
     variables = IMAGE_VARIABLES | container.variables
-    assert variables["ACTORKIT_OPERATIONS"].startswith("0.0.0.0:"), "the kubelet asks the pod's address"
+    any_host = {"compose.yaml": "0.0.0.0:", "kubernetes.yaml": "*:"}[file]
+    assert variables["ACTORKIT_OPERATIONS"].startswith(any_host), "the kubelet asks the pod's address"
     variables |= {"ACTORKIT_JOURNAL": f"sqlite:///{tmp_path}/journal.db", "ACTORKIT_LOCK_DIRECTORY": str(tmp_path)}
     variables |= {"ACTORKIT_PORT": "tcp://127.0.0.1:80", "ACTORKIT_SERVICE_HOST": "127.0.0.1"}
     env = environment() | {name: here(value) for name, value in variables.items()}

@@ -85,6 +85,22 @@ def test_a_rollout_stops_an_old_pod_only_when_a_new_one_is_ready(name: str) -> N
     assert container["readinessProbe"]["httpGet"]["path"] == "/health/ready"
 
 
+@pytest.mark.parametrize("name", DEPLOYMENTS)
+def test_a_pod_may_start_slowly(name: str) -> None:
+    [container] = DEPLOYMENTS[name]["template"]["spec"]["containers"]
+    probe = container["startupProbe"]
+    assert probe["httpGet"] == container["livenessProbe"]["httpGet"]
+    assert probe["periodSeconds"] * probe["failureThreshold"] == 600
+
+
+@pytest.mark.parametrize("name", DEPLOYMENTS)
+def test_a_pod_serves_each_port_in_both_address_families(name: str) -> None:
+    [container] = DEPLOYMENTS[name]["template"]["spec"]["containers"]
+    environment = {entry["name"]: entry.get("value") for entry in container["env"]}
+    for port in container["ports"]:
+        assert environment[f"ACTORKIT_{port['name'].upper()}"] == f"*:{port['containerPort']}"
+
+
 @pytest.mark.parametrize("name", ["capacity", "thumbnails-node"])
 def test_kubernetes_waits_for_the_slowest_shutdown_of_a_node(name: str) -> None:
     pod = DEPLOYMENTS[name]["template"]["spec"]
