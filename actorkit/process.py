@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from actorkit import logs
 from actorkit._util.gc_tuning import tune_gc
+from actorkit._util.open_files import raise_files_max
 from actorkit.errors import JournalFailed
 
 R = TypeVar("R")
@@ -33,6 +34,7 @@ def run(main: Coroutine[Any, Any, R]) -> R:
     second signal ends the process at once.
 
     The loop is uvloop where that is available. While `main` runs, the garbage collector is tuned with `tune_gc`.
+    The soft limit of open files is raised to 65,536, or to the hard limit if that is lower.
 
     Args:
         main: The program's main coroutine.
@@ -40,6 +42,7 @@ def run(main: Coroutine[Any, Any, R]) -> R:
     Returns:
         The result of `main`.
     """
+    raise_files_max()
     with tune_gc(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_until_signal(main))
 

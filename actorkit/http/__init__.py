@@ -2,7 +2,8 @@
 
 Start with `Api` in `api.py`, which takes a request from `routes.py`, `runs.py`, `views.py` or `events.py` through
 `access.py` to its answer. `streams.py` sends server-sent events, and `origins.py` has the CORS policy. `asgi.py` and
-`aiohttp_app.py` connect the API to servers, and `openapi.py` describes it. `listener.py` accepts connections.
+`aiohttp_app.py` connect the API to servers, and `openapi.py` describes it. `listener.py` accepts connections,
+and `file_budget.py` limits them.
 """
 
 from actorkit.http.access import Allow, ApiCall

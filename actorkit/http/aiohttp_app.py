@@ -19,7 +19,10 @@ def application(answer: Callable[[Exchange], Awaitable[Response]]) -> web.Applic
         exchange = _AiohttpExchange(request, resource.canonical.removesuffix("/{path}"), stopping)
         response = await answer(exchange)
         if exchange.stream is None:
-            return web.Response(status=response.status, headers=response.headers, body=response.body)
+            whole = web.Response(status=response.status, headers=response.headers, body=response.body)
+            if response.headers.get("Connection") == "close":
+                whole.force_close()
+            return whole
         if request.transport is not None and request.transport.get_write_buffer_size():
             request.transport.abort()  # The client does not read, so ending the stream would wait for ever.
         return exchange.stream

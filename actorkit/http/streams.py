@@ -12,6 +12,7 @@ from typing import Final
 
 from actorkit.errors import ActorkitError
 from actorkit.http.exchange import until_first
+from actorkit.http.file_budget import FileBudget
 from actorkit.http.routes import Admitted
 from actorkit.http.settings import ApiSettings
 from actorkit.problems import Problem
@@ -59,6 +60,7 @@ class Streams:
         self._settings = settings
         self.is_still_allowed = is_still_allowed
         self._by_user = Counter[str]()
+        self._files = FileBudget()
 
     async def serve(
         self, request: Admitted, chunks: AsyncGenerator[bytes], heartbeat: Callable[[], bytes] = lambda: HEARTBEAT
@@ -69,6 +71,10 @@ class Streams:
         is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
         if is_over_share or self._by_user.total() >= settings.streams_max:
             raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
+        if not self._files.admits_stream(self._by_user.total()):
+            # An idle connection would keep its file.
+            headers = {"Retry-After": "1", "Connection": "close"}
+            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers=headers)
         exchange = request.exchange
 
         async def heartbeats() -> None:

@@ -77,6 +77,32 @@ async def test_a_stop_serves_the_waiting_connections_and_frees_the_port():
     await Listener("localhost", listener.port).stop()
 
 
+@on_linux
+@pytest.mark.parametrize("is_restart", [False, True])
+async def test_a_listener_that_refuses_connections_has_its_port_to_itself(is_restart):
+    accepted = []
+    port = 0
+    if is_restart:
+        previous = Listener("127.0.0.1", 0)
+        previous.start(collect_into(accepted))
+        port = previous.port
+        with socket.create_connection(("127.0.0.1", port)) as client:
+            await previous.stop()
+            accepted.pop().close()
+            # The server has closed first, so its end of the connection lingers.
+            await asyncio.to_thread(client.recv, 1)
+    listener = Listener("127.0.0.1", port, refuse_until_start=True)
+    with pytest.raises(OSError, match="in use"):
+        Listener("127.0.0.1", listener.port, refuse_until_start=True)
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((listener.host, listener.port))
+    listener.start(collect_into(accepted))
+    with socket.create_connection((listener.host, listener.port)):
+        await until(lambda: accepted)
+    await listener.stop()
+    close_all(accepted)
+
+
 async def test_a_listener_without_file_descriptors_says_so_and_tries_again(monkeypatch):
     def fail(_):
         raise OSError(errno.EMFILE, "Too many open files")
