@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
 
@@ -16,6 +17,8 @@ from actorkit.remoting.security import host_and_port
 
 _IDLE_MAX_S: Final = 75.0
 _SHUTDOWN_S: Final = 5.0
+_LAST_REQUESTS_S: Final = 0.2
+"""The time for a request to arrive on the last accepted connection. A proxy does not repeat a POST that it has sent."""
 _FORM: Final = "--api must name a plain function such as `def api(system): return Api(system, ...)`."
 
 
@@ -31,14 +34,15 @@ class ApiServer:
         if not isinstance(api, Api) or api.system is not system:
             raise click.ClickException(f"{_FORM} This one returned no Api of the system that it was given.")
         self._api = api
+        self._runner: web.AppRunner | None = None
 
     def bind(self, address: str) -> str:
-        """Take the port, and return the address with its number."""
+        """Take the port, and return the address with its number. Connections are refused until ``start``."""
         host, port = host_and_port(address)
         try:
-            self._listener = Listener(host, port)
+            self._listener = Listener(host, port, refuse_until_start=True)
         except OSError as error:
-            raise click.ClickException(f"Cannot serve the API at {address}: {error}. Give another --http.") from error
+            raise _cannot_serve(address, error) from error
         self.address = f"{bracketed(host)}:{self._listener.port}"
         return self.address
 
@@ -52,9 +56,18 @@ class ApiServer:
         )
         await self._runner.setup()
         assert self._runner.server is not None
-        self._listener.start(self._runner.server)
+        try:
+            self._listener.start(self._runner.server)
+        except OSError as error:  # Outside Linux, another process may have bound the port too.
+            raise _cannot_serve(self.address, error) from error
 
     async def stop(self) -> None:
         """Stop listening, end the streams, and let the requests in progress finish."""
         await self._listener.stop()
-        await self._runner.cleanup()
+        if self._runner is not None:
+            await asyncio.sleep(_LAST_REQUESTS_S)
+            await self._runner.cleanup()
+
+
+def _cannot_serve(address: str, error: OSError) -> click.ClickException:
+    return click.ClickException(f"Cannot serve the API at {address}: {error}. Give another --http.")

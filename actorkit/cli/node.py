@@ -231,14 +231,11 @@ async def _serve(
         lifetime = Lifetime(system, worker, [lambda: opened.enter_async_context(projecting)])
         if not await lifetime.started():
             return
-        served = ""
         if server is not None:
-            await server.start()
-            served = f", and serves its API at http://{server.address}"
-        system.why_idle = None
-        _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
-        with suppress(OSError):  # a closed pipe is no reason to stop
-            click.echo(printable(f"{system.node.name} runs {', '.join(types)}{served}"))
+            # A proxy tries another node after a refused connection, but passes status 503 on to its client.
+            await system.wait_until_ready(unless=lifetime.stopping)
+        if not lifetime.stopping.is_set():
+            await _begin_serving(system, server, types)
         await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
         await lifetime.stop_worker()  # First, so that this node can still store the results.
@@ -246,3 +243,14 @@ async def _serve(
         if server is not None:
             await server.stop()
     _log.info("node.stopped", name=system.node.name)
+
+
+async def _begin_serving(system: CommandSystem, server: ApiServer | None, types: list[str]) -> None:
+    served = ""
+    if server is not None:
+        await server.start()
+        served = f", and serves its API at http://{server.address}"
+    system.why_idle = None
+    _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
+    with suppress(OSError):  # a closed pipe is no reason to stop
+        click.echo(printable(f"{system.node.name} runs {', '.join(types)}{served}"))

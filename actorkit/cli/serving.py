@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import click
@@ -24,6 +25,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _OPERATIONS: Final = "127.0.0.1:9180"
+_READY_POLL_S: Final = 0.02
 _FILE: Final = click.Path(exists=True, dir_okay=False)
 
 _log = structlog.get_logger("actorkit.node")
@@ -222,6 +224,13 @@ class CommandSystem(ActorSystem):
     @property
     def ready(self) -> str | None:
         return super().ready or self.why_idle
+
+    async def wait_until_ready(self, *, unless: asyncio.Event) -> None:
+        """Wait until only ``why_idle`` keeps the node from being ready, or until ``unless`` is set."""
+        while super().ready is not None and not unless.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_READY_POLL_S):
+                    await unless.wait()
 
 
 class Lifetime:

@@ -1,21 +1,30 @@
 """``actorkit node --api``, also with a TypeScript client that is generated from its OpenAPI document."""
 
+import asyncio
 import json
 import shutil
 import socket
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from http.client import HTTPConnection
 from pathlib import Path
 
+import aiohttp
 import pytest
 from click.testing import CliRunner
 
+from actorkit import ActorSystem
+from actorkit.cli.api_server import ApiServer
 from actorkit.cli.main import main
+from actorkit.cli.node import _serve
+from actorkit.cli.serving import CommandSystem, Lifetime
+from actorkit.operations.readiness import Readiness
+from actorkit.remoting.security import host_and_port
+from tests.cli import cart_api
 from tests.cli.processes import ACTORKIT, started
 from tests.support.programs import directory_of, node_environment
-from tests.support.waiting import block_until
+from tests.support.waiting import PATIENCE_S, block_until, until
 
 MODULE = "tests.cli.cart_api"
 JOURNAL = ("--journal", "sqlite:///carts.db")
@@ -59,6 +68,62 @@ def test_a_node_serves_an_api_and_ends_its_streams_when_it_stops(tmp_path):
         _, log = node.communicate()
     assert node.returncode == 0
     assert [line for line in map(json.loads, log.splitlines()) if line["level"] == "error"] == []
+
+
+def is_refused(address):
+    try:
+        socket.create_connection(host_and_port(address)).close()
+    except ConnectionRefusedError:
+        return True
+    return False
+
+
+@pytest.mark.parametrize("becomes_ready", [True, False])
+async def test_the_port_refuses_connections_until_the_node_is_ready(monkeypatch, becomes_ready):
+    lifetimes = []
+    reason = "it is loading its views"
+
+    def lifetime(*arguments):
+        lifetimes.append(Lifetime(*arguments))
+        return lifetimes[0]
+
+    monkeypatch.setattr("actorkit.cli.node.Lifetime", lifetime)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+    monkeypatch.setattr(Readiness, "why_not", lambda _: reason)
+    system = CommandSystem("memory://", operations="127.0.0.1:0", shards=1)
+    server = ApiServer(cart_api.api, system)
+    address = server.bind("127.0.0.1:0")
+    assert is_refused(address)
+    serving = asyncio.create_task(_serve(system, None, server, nullcontext(), [], 0))
+    try:
+        await until(lambda: system.ready == reason)
+        async with aiohttp.request("GET", system.console_url.replace("console", "health/live")) as answer:
+            assert answer.status == 200
+        assert is_refused(address)
+        if becomes_ready:
+            reason = None
+            await until(lambda: system.ready is None)
+            assert not is_refused(address)
+    finally:
+        lifetimes[0].stopping.set()
+        await serving
+    assert is_refused(address)
+
+
+async def test_a_request_is_served_if_its_connection_was_accepted_before_the_stop(monkeypatch):
+    async with ActorSystem("memory://", operations="") as system:
+        server = ApiServer(cart_api.api, system)
+        address = server.bind("127.0.0.1:0")
+        await server.start()
+        reader, writer = await asyncio.open_connection(*host_and_port(address))
+        with monkeypatch.context() as patch, closing(writer):
+            patch.setattr("actorkit.cli.api_server._LAST_REQUESTS_S", PATIENCE_S)
+            stopping = asyncio.create_task(server.stop())
+            await until(lambda: is_refused(address))
+            writer.write(b"POST /web-cart/c/read HTTP/1.1\r\nHost: shop\r\nAuthorization: Bearer ann\r\n\r\n")
+            assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
+            stopping.cancel()
+        await server.stop()
 
 
 @pytest.mark.parametrize(
