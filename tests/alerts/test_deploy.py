@@ -74,7 +74,7 @@ def test_in_kubernetes_prometheus_finds_every_pod():
     assert (service["clusterIP"], service["publishNotReadyAddresses"]) == ("None", True)
     assert service["selector"] == POD["metadata"]["labels"]
     assert {"name": service["ports"][0]["targetPort"], "containerPort": discovery["port"]} in CONTAINER["ports"]
-    assert ENVIRONMENTS["kubernetes"]["ACTORKIT_OPERATIONS"] == f"0.0.0.0:{discovery['port']}"
+    assert ENVIRONMENTS["kubernetes"]["ACTORKIT_OPERATIONS"] == f"*:{discovery['port']}"
 
 
 @pytest.mark.slow
@@ -89,8 +89,9 @@ async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         "ACTORKIT_JOURNAL": f"{postgres.url}&schema={postgres.new_schema()}",
     }
+    any_host = {"compose": "0.0.0.0:", "kubernetes": "*:"}[platform]
     for name in "ACTORKIT_HTTP", "ACTORKIT_OPERATIONS":
-        assert environment[name].startswith("0.0.0.0:")
+        assert environment[name].startswith(any_host)
         environment[name] = "127.0.0.1:0"
     script = SERVICES["setup"]["command"][0].replace("$$", "$").replace("/run/actorkit", str(tmp_path))
     setup = [*SERVICES["setup"]["entrypoint"], script]
