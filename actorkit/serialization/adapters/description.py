@@ -164,7 +164,7 @@ def built(record: Node, values: dict[str, Any]) -> Any:
     """Build a record from its validated fields. As in msgspec, a dataclass is built without its ``__init__``."""
     cls = record.origin
     fields = {name: value for name, value in values.items() if name in record.fields}
-    if issubclass(cls, dict | tuple | msgspec.Struct):
+    if issubclass(record.origin, dict | tuple | msgspec.Struct):
         return cls(**fields)
     instance = cls.__new__(cls)
     for name, value in fields.items():
