@@ -41,6 +41,7 @@ from actorkit.errors import (
     Unanswered,
     Unavailable,
 )
+from actorkit.load.retries import RetryBudget
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
@@ -150,6 +151,7 @@ __all__ = [
     "Rejected",
     "Request",
     "Retry",
+    "RetryBudget",
     "Rule",
     "Run",
     "RunCancelled",

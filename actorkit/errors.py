@@ -269,8 +269,8 @@ class Overloaded(CallError):
         what: The queue that is full, in words.
         limit: The limit that was reached, in the unit of the setting.
         retry_after_s: The suggested wait before a retry, in seconds.
-        setting: The setting that raises the limit, such as `"PersistenceSettings.calls_max"`. Empty if the error came
-            from a node of an older release.
+        setting: What to raise: a setting such as `"PersistenceSettings.calls_max"`, or in an overload the resource that
+            is short, such as `"the number of nodes"`. Empty if the error came from a node of an older release.
     """
 
     retryable = True

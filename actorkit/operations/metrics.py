@@ -7,7 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -21,6 +21,7 @@ from actorkit.journal.archive.log import find_archive
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
+from actorkit.load.shedding import LoadShedder
 from actorkit.operations.attention import Attention
 from actorkit.operations.partitions import PartitionHealth, known_health
 from actorkit.outbox.relays import AnyRelay
@@ -31,7 +32,6 @@ from actorkit.retention.retention import Retention
 from actorkit.sharded.counts import Counts
 from actorkit.sharded.host import ShardedHost
 from actorkit.sharding.region import Region
-from actorkit.sharding.shedding import LoadShedder
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from actorkit.workflow.runner.host import RunHost
 
@@ -382,7 +382,7 @@ def _of_shards(node: Measured) -> Iterator[Metric]:
     yield _gauge("sharding_buffered_calls", buffered, region.routing.waiting)
 
 
-def _of_shedding(shedder: LoadShedder) -> Iterator[Metric]:
+def _of_shedding(shedder: LoadShedder[Any]) -> Iterator[Metric]:
     waiting = {"calls": shedder.waiting_calls, "requests": shedder.waiting_requests}
     refused = {"calls": shedder.refused_calls, "requests": shedder.refused_requests}
     yield _gauge("backlog", "New calls and HTTP requests that wait because this node is busy.", waiting, "kind")

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit._util.strain import Strain, end_slice
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.archive.log import without_archive
 from actorkit.journal.protocols import Store
+from actorkit.load.background import end_slice, giving_way
 from actorkit.persistence.audit import Audit
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import Recovery, recover
@@ -49,7 +49,6 @@ class SnapshotAudit:
         store: Store,
         snapshots: SnapshotWriter,
         *,
-        strain: Strain,
         begin_task: Callable[[Coroutine[Any, Any, None], str], object],
         recover_all: Callable[[str], None],
     ) -> None:
@@ -57,7 +56,6 @@ class SnapshotAudit:
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._snapshots = snapshots
-        self._strain = strain
         self._begin_task = begin_task
         self._recover_all = recover_all
         self._samples: dict[EntityType, tuple[str, int]] = {}
@@ -133,7 +131,7 @@ class SnapshotAudit:
             for entity_type, (stream, sequence) in list(self._samples.items()):
                 began_s = self._loop.time()
                 # Others report an outage, an entity that was removed, and the errors of the user's code.
-                with suppress(Exception), self._strain.giving_way():
+                with suppress(Exception), giving_way():
                     await self._check(entity_type, stream, sequence)
                 del self._samples[entity_type]
                 await asyncio.sleep(min(_PAUSE_PER_WORK * (self._loop.time() - began_s), _INTERVAL_S))

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 import structlog
 
-from actorkit._util.strain import end_slice
+from actorkit.load.background import end_slice
 from actorkit.persistence.declaration import EntityType
 from actorkit.readmodel.tables import Tables
 

@@ -16,9 +16,9 @@ from typing import Final
 import structlog
 
 from actorkit._util.backoff import backoff_s
-from actorkit._util.strain import Strain, end_slice
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
 from actorkit.ids import PersistenceId, shard_of
+from actorkit.load.background import end_slice, giving_way
 from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.journal_reader import JournalReader
 
@@ -50,14 +50,12 @@ class ViewRepair:
         owned: Mapping[int, int],
         *,
         shards: int,
-        strain: Strain,
         fatal: Callable[[JournalFailed], None],
     ) -> None:
         """``readers`` has one reader for each partition. ``owned`` is a live mapping from shards to their epochs."""
         self._readers = readers
         self._owned = owned
         self._shards = shards
-        self._strain = strain
         self._tasks = read_model_tasks("repair", fatal)
         self._task: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
@@ -107,7 +105,7 @@ class ViewRepair:
             # Another type may become due during a long wait.
             await asyncio.sleep(min(max(wait_s, 0.0), _AGAIN_FIRST_S))
             if wait_s <= 0:
-                with self._strain.giving_way():
+                with giving_way():
                     await self._repair(type)
 
     async def _repair(self, type: str) -> None:

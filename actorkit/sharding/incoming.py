@@ -30,6 +30,7 @@ from actorkit.errors import (
     WireError,
 )
 from actorkit.ids import PersistenceId
+from actorkit.load.transit import Transit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.failures import failure_of
 from actorkit.remoting.events import Peer
@@ -37,7 +38,6 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
-from actorkit.sharding.transit import Transit
 
 _WAIT_MIN_S: Final = 0.02
 """A shorter wait on a call's way is not counted, because the loops' clocks are too coarse for it."""

@@ -26,6 +26,11 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     1 KiB. Further calls get `Overloaded`.
     """
 
+    shed_load: bool = True
+    """Whether a busy node lets new work wait, and refuses it in overload. Without that, an overloaded node starts all
+    work, and most of it misses its deadline. Limits such as `calls_max` still apply.
+    """
+
     remote_margin_s: float = 0.02
     """The part of a remote call's deadline that is reserved for the reply, so that `Unavailable` arrives in time. Keep
     it above the network latency and below your shortest deadline.
@@ -33,14 +38,13 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
 
     handoffs_max: int = 32
     """The maximum number of shards that a node hands off concurrently. With a higher value a node leaves sooner, and
-    more shards are without an owner at once. A hand-off takes about two commits. While calls are slow, a node moves at
-    most 2 % of all shards at a time, with pauses for up to `handoff_warm_up_s`, and then for half of `drain_timeout_s`.
+    more shards are without an owner at once. A hand-off takes about two commits.
     """
 
     handoff_warm_up_s: float = 20.0
     """How long a hand-off waits for the next owner to load the shard's large entities, or 0 for no such warm-up. The
     owner serves them meanwhile. After this time, their calls wait for the rest of the load. A node that stops can take
-    this much longer. The pauses between hand-offs share this time.
+    this much longer.
     """
 
     handoff_drain_s: float = 2.0

@@ -5,7 +5,6 @@
 - ``api``: ``atomically``, which combines calls into one call.
 - ``coordinator``: runs a transaction for its caller. It chooses the order of the entities, and retries.
 - ``layouts``: chooses between full and compact records.
-- ``admission``: limits the transactions that a node runs at a time.
 - ``participant``: the protocol at one entity. ``work``: runs its handlers. ``rollback``: undoes them.
 - ``hops``: the call that carries a transaction from one entity to the next, and its reply.
 - ``order``: the order of the entities, in which the busiest comes last. ``holds``: a node's held entities.

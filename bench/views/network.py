@@ -14,7 +14,6 @@ from typing import Any, cast
 import msgspec
 
 from actorkit._util.clock import SystemClock, SystemRandomness
-from actorkit._util.strain import Strain
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
@@ -123,7 +122,6 @@ class Node:
             cast(Store, _Records(owners)),
             persistence=PersistenceSettings(),
             settings=settings,
-            strain=Strain(SystemClock().lease_s),
             clock=SystemClock(),
             randomness=SystemRandomness(),
             fatal=_raise,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from actorkit._util.strain import Strain
+from actorkit.load.background import Strain
 from actorkit.errors import JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import StoredSnapshot

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from actorkit import SystemSettings
-from actorkit._util.strain import Strain
+from actorkit.load.background import Strain
 from actorkit.readmodel import catching_up, journal_reader, replicator
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from actorkit import CallError, OutcomeUnknown, Overloaded, SystemSettings, Unavailable
-from actorkit._util.strain import Strain
+from actorkit.load.background import Strain
 from actorkit.errors import ActorFailed
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import outcome

@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from actorkit._util.strain import Strain
+from actorkit.load.background import Strain
 from tests.sharding.slow_world import (
     EVENT_S,
     EVENTS,

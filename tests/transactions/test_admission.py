@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from actorkit.transactions.admission import Admission
+from actorkit.load.admission import Admission
 
 FAST_S, SLOW_S = 0.01, 2.0
 

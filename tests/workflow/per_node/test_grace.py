@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Rejected, Run, StepFailed, SystemSettings, publish, step, workflow
-from actorkit._util.strain import Strain
+from actorkit.load.background import Strain
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow

@@ -1,18 +1,20 @@
 """Refuses new calls to an entity that has fallen far behind, although its node keeps up. This module does no I/O.
 
-An entity that transactions keep holding serves fewer calls than its node could. Its queue costs the node nothing, so
-load shedding does not see it. The rule here is that of ``_util/backlog.py``, applied to the calls as they arrive.
+An entity that transactions keep holding, or whose handlers are costly, serves fewer calls than its node could. Its
+queue costs the node nothing, so load shedding does not see it. The rule here is that of ``backlog.py``,
+applied to the calls as they arrive.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from typing import Any, Final, NamedTuple
+from collections.abc import Hashable, Sequence
+from typing import Final, NamedTuple
 
-from actorkit._util.backlog import CALM_S, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
-from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call
+from actorkit.load.backlog import CALM_S, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
+from actorkit.load.work import NewCall
 
+SLICE_S: Final = 0.02
+"""An entity that has run for this long lets other work have a turn of the loop. Its further calls wait."""
 LONG_QUEUE: Final = 16
 """An entity with fewer waiting calls is not overloaded, however long they wait."""
 SHORT_WAIT_S: Final = 0.05
@@ -30,10 +32,10 @@ class HotEntities:
     """The overloaded entities of one node."""
 
     def __init__(self) -> None:
-        self._overloads: dict[PersistenceId, _Overload] = {}
+        self._overloads: dict[Hashable, _Overload] = {}
         """The most recent refusal last."""
 
-    def refuses(self, call: Call[Any], waiting: deque[Call[Any]], now_s: float) -> bool:
+    def refuses(self, call: NewCall, waiting: Sequence[NewCall], now_s: float) -> bool:
         """Return whether to refuse a call that would join the long queue ``waiting``."""
         if not call.is_new_work or call.attempt > 1:
             return False
@@ -60,5 +62,5 @@ class HotEntities:
             del self._overloads[pid]
 
 
-def _time_of(call: Call[Any]) -> float:
+def _time_of(call: NewCall) -> float:
     return call.deadline - call.begun_s

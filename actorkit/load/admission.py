@@ -17,8 +17,8 @@ no faster:
 - Attempts with a busy entity do not count. They wait at that entity, and would keep all others out.
 
 Once a transaction has given up after a long wait, its queue is *overloaded*, and refuses new ones as they arrive, by
-the rule of ``_util/backlog.py``. Otherwise it would stay as long as the deadlines allow, and take long to drain. Load
-shedding cannot prevent that, because it looks at the median call, which may be no transaction. After half a minute,
+the rule of ``backlog.py``. Otherwise it would stay as long as the deadlines allow, and take long to drain. Load
+shedding cannot prevent that, because a waiting transaction costs the node nothing. After half a minute,
 another transaction must give up first. Callers that only retry would otherwise keep the refusals going forever.
 
 A transaction whose attempt was aborted goes first, because it has hardly the time to wait through the queue twice. One
@@ -37,8 +37,7 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from actorkit._util.backlog import CALM_S, OVERLOADED_SHARE, SIMILAR
-from actorkit.transactions.hops import HOLD_S
+from actorkit.load.backlog import CALM_S, OVERLOADED_SHARE, SIMILAR
 
 if TYPE_CHECKING:
     import asyncio
@@ -51,7 +50,7 @@ Bottleneck: TypeAlias = frozenset[str]
 
 RUNNING_MAX: Final = 256
 _RUNNING_MIN: Final = 16
-_SLOW_S: Final = HOLD_S * 0.75
+_SLOW_SHARE_OF_HOLD: Final = 0.75
 _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AVERAGED: Final = 32
@@ -179,13 +178,13 @@ class Admission:
         outages: Outages,
         *,
         entities_max: int,
+        hold_s: float,
         busy_share: Callable[[], float] = lambda: 0.0,
-        waits: Callable[[float], None] = lambda wait_s: None,
     ) -> None:
-        """``busy_share`` returns ``LoadShedder.busy_share``, and ``waits`` is ``Strain.note_backlog``."""
+        """``busy_share`` returns ``LoadShedder.busy_share``. A hold times out after ``hold_s``."""
         self._loop = loop
+        self._hold_s = hold_s
         self._busy_share = busy_share
-        self._waits = waits
         # Held entities cannot be passivated.
         self._running_max = max(min(RUNNING_MAX, entities_max // 4), 1)
         self._limit = self._running_max
@@ -227,7 +226,6 @@ class Admission:
             return
         now_s = self._loop.time()
         if queue.refuses(applicant, now_s):
-            self._waits(inf)
             applicant.refuse(len(queue.waiting))
             return
         if queue.waiting and _goes_first(applicant):
@@ -261,7 +259,7 @@ class Admission:
             del self._in_window[applicant]
         if not turn and now_s - lasted_s >= self._lowered_s:
             self._ended += 1
-            if lasted_s > _SLOW_S:
+            if lasted_s > _SLOW_SHARE_OF_HOLD * self._hold_s:
                 self._slow += 1
             if now_s >= self._adapt_s:
                 self._adapt(now_s)
@@ -275,7 +273,7 @@ class Admission:
         if self._slow > _SLOW_SHARE * self._ended:
             limit = self._limit // 2
             self._lowered_s = now_s
-            self._adapt_s = now_s + HOLD_S
+            self._adapt_s = now_s + self._hold_s
         else:
             limit = self._limit * 3 // 2
             self._adapt_s = now_s + _TICK_S
@@ -316,7 +314,6 @@ class Admission:
             if applicant.gives_up(self._needed_s(applicant, now_s)):
                 self._calm_from_s = now_s + CALM_S
                 queue.note_given_up(applicant, now_s - since_s, now_s)
-                self._waits(inf)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)
@@ -356,9 +353,6 @@ class Admission:
     def _tick(self) -> None:
         self._is_ticking = False
         self._ticks += 1
-        general = self._queues[frozenset()]
-        running = max(len(general.new) + len(general.old), len(self._in_window))
-        self._waits(self._decided_average_s * len(general.waiting) / max(running, 1))
         for applicant, tick in list(self._in_window.items()):
             age = self._ticks - tick
             if age >= _TICKS_REACHABLE or (age >= _TICKS_UNREACHABLE and not applicant.is_reachable()):

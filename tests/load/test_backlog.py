@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit._util.backlog import Backlog
-from actorkit.sharding.transit import Transit
+from actorkit.load.backlog import Backlog
+from actorkit.load.transit import Transit
 
 pytestmark = pytest.mark.thorough
 

@@ -1,0 +1,36 @@
+"""``RetryBudget``: limits a client's retries to a share of its successes. It does no I/O."""
+
+from __future__ import annotations
+
+
+class RetryBudget:
+    """Keeps the retries of a client from feeding an overload. Share one among all calls to a cluster.
+
+    A client that repeats each failed call twice triples its load just when the cluster has too much. With a budget,
+    each retry spends a token, and each success earns a part of one. So retries add at most that share to the load.
+
+    Args:
+        share: The tokens that a success earns.
+        tokens_max: The tokens at the start, and the most that are saved. They cover a short outage.
+
+    Raises:
+        ValueError: `share` is not above 0, or `tokens_max` is below 1.
+    """
+
+    def __init__(self, share: float = 0.1, tokens_max: float = 100) -> None:
+        if not (share > 0 and tokens_max >= 1):
+            raise ValueError(f"RetryBudget({share!r}, {tokens_max!r}) would stop retrying. Give positive values.")
+        self._share = share
+        self._tokens_max = tokens_max
+        self._tokens = tokens_max
+
+    def succeeded(self) -> None:
+        """Count a call that has got its answer, which may be a rejection."""
+        self._tokens = min(self._tokens + self._share, self._tokens_max)
+
+    def allows_retry(self) -> bool:
+        """Spend a token. Return `False` if there is none: pass the error on then."""
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True
