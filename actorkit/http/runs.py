@@ -24,7 +24,7 @@ from actorkit.problems import Problem
 from actorkit.serialization.checks import already_checked, checks_of
 from actorkit.serialization.encoding import check_size, read_json
 from actorkit.serialization.exchange import exchanged_encoding
-from actorkit.serialization.given import digest_as_given
+from actorkit.serialization.given import digest_of_json
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.model.attributes import OWNER
@@ -148,7 +148,7 @@ class _Message(_RunRoute):
             with already_checked():
                 arguments = Decoded(value=self._encoding.store(value, self.name)[1])
             if checks_of(cls).may_convert_json:
-                arguments.given = digest_as_given(f"{self.name} json", text)
+                arguments.given = digest_of_json(self.name, text)
             return arguments
 
         self.body = Body(lambda schemas: schemas.of(cls, self.where, is_input=True), decode)

@@ -69,9 +69,8 @@ class Streams:
         settings = self._settings
         user = request.allow.user
         is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
-        if is_over_share or self._by_user.total() >= settings.streams_max:
-            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
-        if not self._files.admits_stream(self._by_user.total()):
+        total = self._by_user.total()
+        if is_over_share or total >= settings.streams_max or not self._files.admits_stream(total):
             # An idle connection would keep its file.
             headers = {"Retry-After": "1", "Connection": "close"}
             raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers=headers)

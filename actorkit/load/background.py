@@ -35,7 +35,8 @@ async def give_way(worked_s: float) -> None:
         now_s = loop.time()
         if now_s <= due_s + LATE_S or now_s >= until_s:
             return
-        pause_s = max(min(worked_s / 2, until_s - now_s), _PAUSE_MIN_S)
+        # The later the timer, the more there is to do.
+        pause_s = min(2 * (now_s - due_s + pause_s), until_s - now_s)
 
 
 @dataclass

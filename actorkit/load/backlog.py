@@ -5,7 +5,7 @@ that needs this node shares the wait, and no request waits in full twice.
 
 Work is refused once it has waited for the *patience*, a share of its deadline. The patience shrinks while the node
 refuses work, and grows back when it does not. So a backlog that is a little too long loses a few items, and a lasting
-overload has a short queue. With a deadline of 5 s, the first refusal comes after 3 s, and later ones after 0.3 s.
+overload has a short queue. With a deadline of 5 s, the first refusal comes after 3 s, and later ones after 0.2 s.
 
 A burst, a stall and a fixed number of callers leave a backlog that stops growing. It is served whole, if it can be.
 """
@@ -22,18 +22,16 @@ T = TypeVar("T")
 HOPELESS_SHARE: Final = 0.9
 """An item that has waited for this share of its time is refused even if it could start."""
 PATIENT_SHARE: Final = 0.6
-OVERLOADED_SHARE: Final = 0.06
+OVERLOADED_SHARE: Final = 0.04
 SIMILAR: Final = 2.0
 """An overloaded entity, or queue of transactions, still takes calls whose time is this many times longer."""
 CALM_S: Final = 2.0
 """Those queues stay overloaded for this long after a refusal."""
 _GROWN: Final = 1.2
-_FALL_PER_S: Final = 0.12
+_FALL_PER_S: Final = 0.18
 _RISE_PER_S: Final = 0.12
-_REFUSING_S: Final = 0.25
+_REFUSING_S: Final = 0.5
 """The patience shrinks for this long after a refusal."""
-_ADMITTED_SHARE: Final = 0.1
-"""Work that another queue has let through may wait this much longer, so that its cost is not wasted."""
 _REFUSALS_MAX: Final = 256
 """The most refusals in one slot. Each takes some time too."""
 
@@ -45,7 +43,7 @@ class _Waiting(NamedTuple, Generic[T]):
     channel: Hashable
     begun_s: float
     within_s: float
-    was_admitted: bool
+    extra_share: float
     weight: int
     ahead: int
     """The length of the backlog when the item arrived."""
@@ -79,15 +77,23 @@ class Backlog(Generic[T]):
         self._room -= weight
         return True
 
+    def refund(self) -> None:
+        """Take 1 off the excess, for an item that a heavy one has already been charged for."""
+        if self._room <= -1:
+            self._room += 1
+
     def add(
-        self, item: T, channel: Hashable, *, begun_s: float, within_s: float, was_admitted: bool, weight: int = 1
+        self, item: T, channel: Hashable, *, begun_s: float, within_s: float, extra_share: float = 0, weight: int = 1
     ) -> None:
-        """Make an item wait. It overtakes younger items, but none of its own ``channel``."""
+        """Make an item wait. It overtakes younger items, but none of its own ``channel``.
+
+        Its caller waits for ``within_s`` from ``begun_s``. ``extra_share`` is added to the patience.
+        """
         place_s = begun_s
         if channel in self._last:
             place_s = max(begun_s, self._last[channel].place_s)
         self._number += 1
-        waiting = _Waiting(place_s, self._number, item, channel, begun_s, within_s, was_admitted, weight, self._length)
+        waiting = _Waiting(place_s, self._number, item, channel, begun_s, within_s, extra_share, weight, self._length)
         self._last[channel] = waiting
         self._length += weight
         heappush(self._heap, waiting)
@@ -127,16 +133,15 @@ class Backlog(Generic[T]):
 
     def _adapt_patience(self, now_s: float) -> None:
         lasted_s = now_s - self._slot_s
+        was_refusing = self._slot_s < self._refused_s + _REFUSING_S
         self._slot_s = now_s
-        if now_s < self._refused_s + _REFUSING_S:
+        if was_refusing:
             self.patience = max(self.patience - _FALL_PER_S * lasted_s, OVERLOADED_SHARE)
         else:
             self.patience = min(self.patience + _RISE_PER_S * lasted_s, PATIENT_SHARE)
 
     def _is_late(self, oldest: _Waiting[T], now_s: float, quota: float) -> bool:
-        share = self.patience
-        if oldest.was_admitted:
-            share += _ADMITTED_SHARE
+        share = min(self.patience + oldest.extra_share, HOPELESS_SHARE)
         is_passing = self.patience == PATIENT_SHARE and self._length <= _GROWN * oldest.ahead
         if is_passing or self._length - oldest.weight < quota:
             share = HOPELESS_SHARE

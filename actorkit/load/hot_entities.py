@@ -1,8 +1,11 @@
-"""Refuses new calls to an entity that has fallen far behind, although its node keeps up. This module does no I/O.
+"""Keeps one entity from taking its whole node, and refuses the calls that it cannot serve. This module does no I/O.
 
-An entity that transactions keep holding, or whose handlers are costly, serves fewer calls than its node could. Its
-queue costs the node nothing, so load shedding does not see it. The rule here is that of ``backlog.py``,
-applied to the calls as they arrive.
+An entity whose calls take 45 ms each would fill the node's queue, which then refuses everybody alike. So after such a
+call, it rests for as long while other work waits. Its own queue grows instead. So does the queue of an entity that
+transactions keep holding.
+
+Such a queue costs the node nothing, so load shedding does not see it. Once its oldest call has waited for 60 % of its
+time, new calls are refused as they arrive, until the queue is short again.
 """
 
 from __future__ import annotations
@@ -10,11 +13,13 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
-from actorkit.load.backlog import CALM_S, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
+from actorkit.errors import Overloaded
+from actorkit.load.backlog import CALM_S, HOPELESS_SHARE, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
 from actorkit.load.work import NewCall
 
 SLICE_S: Final = 0.02
 """An entity that has run for this long lets other work have a turn of the loop. Its further calls wait."""
+REST_MAX_S: Final = 0.25
 LONG_QUEUE: Final = 16
 """An entity with fewer waiting calls is not overloaded, however long they wait."""
 SHORT_WAIT_S: Final = 0.05
@@ -60,6 +65,15 @@ class HotEntities:
             if self._overloads[pid].refused_s > until_s:
                 return
             del self._overloads[pid]
+
+
+def is_hopeless(call: NewCall, now_s: float) -> bool:
+    """Return whether to refuse a waiting call, because it would hardly finish in time."""
+    return call.is_new_work and call.attempt == 1 and now_s - call.begun_s > HOPELESS_SHARE * _time_of(call)
+
+
+def refusal(pid: Hashable, waiting: int) -> Overloaded:
+    return Overloaded(f"the call queue of {pid}", limit=waiting, setting="the number of entities that share its work")
 
 
 def _time_of(call: NewCall) -> float:

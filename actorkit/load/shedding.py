@@ -41,6 +41,8 @@ _BUSY_S: Final = 0.5
 _AVERAGED_S: Final = 0.5
 _SOCKET_WAIT_S: Final = 0.05
 """A shorter wait in a socket is not worth the system call that measures it."""
+_ADMITTED_SHARE: Final = 0.1
+"""A call that has waited on another node may wait this much longer, so that its cost there is not wasted."""
 _LOG_INTERVAL_S: Final = 60.0
 
 
@@ -50,12 +52,13 @@ class _Request(NamedTuple):
 
 
 class _RequestWait(NamedTuple):
+    arrived_s: float
     waited_s: float
     until_s: float
     """The request's deadline. A task that it has begun may live much longer."""
 
 
-_NO_WAIT: Final = _RequestWait(0.0, -inf)
+_NO_WAIT: Final = _RequestWait(0.0, 0.0, -inf)
 _request_wait: Final = ContextVar("actorkit.request_wait", default=_NO_WAIT)
 """How long the present request has waited in ``admit``. Its calls count as that much older."""
 
@@ -106,6 +109,10 @@ class LoadShedder(Generic[C]):
         self.refused_calls = 0
         self.refused_requests = 0
 
+    @property
+    def has_backlog(self) -> bool:
+        return bool(self._backlog)
+
     def close(self) -> None:
         """Refuse the requests that wait. The calls that wait must have ended."""
         self._is_closed = True
@@ -123,13 +130,20 @@ class LoadShedder(Generic[C]):
             self._sample()
             return False
         sender = None
+        extra_share = 0.0
         request = _request_wait.get()
         if call.remote is not None:
             sender = call.remote.sender
+            if call.age_s > _SOCKET_WAIT_S:
+                extra_share = _ADMITTED_SHARE
         elif call.begun_s < request.until_s:
-            # The age reaches the entity's owner with the call.
-            call.age_s += request.waited_s
-            call.begun_s -= request.waited_s
+            # The call goes before requests that have arrived with its own. Time in the request's handler is no wait.
+            waited_s = min(call.begun_s - request.arrived_s + LATE_S, request.waited_s + _LONG_TURN_S)
+            call.age_s += waited_s
+            call.begun_s -= waited_s
+            # This queue has admitted the request, so it lets the request finish.
+            extra_share = HOPELESS_SHARE
+            self._backlog.refund()
         if self._backlog.take_room():
             return False
         if self.waiting_calls >= self._waiting_max:
@@ -142,8 +156,7 @@ class LoadShedder(Generic[C]):
         call.context = copy_context()
         self.waiting_calls += 1
         within_s = call.deadline - call.begun_s
-        was_admitted = call.age_s > _SOCKET_WAIT_S
-        self._backlog.add(call, (sender, call.pid), begun_s=call.begun_s, within_s=within_s, was_admitted=was_admitted)
+        self._backlog.add(call, (sender, call.pid), begun_s=call.begun_s, within_s=within_s, extra_share=extra_share)
         return True
 
     def _sample(self) -> None:
@@ -195,9 +208,10 @@ class LoadShedder(Generic[C]):
             if waited_s <= _SOCKET_WAIT_S:
                 waited_s = 0.0
                 self._caught_up_s = now_s
+        arrived_s = now_s - waited_s
         is_admitted = waited_s <= HOPELESS_SHARE * deadline_s or not self._is_on
         if is_admitted and self._is_busy() and not self._backlog.take_room(weight):
-            is_admitted = await self._wait_for_slot(now_s - waited_s, deadline_s, weight)
+            is_admitted = await self._wait_for_slot(arrived_s, deadline_s, weight)
             waited_s += self._loop.time() - now_s
         if self._is_closed:
             raise Unavailable(self._name, "its node is stopping")
@@ -206,8 +220,8 @@ class LoadShedder(Generic[C]):
             raise self._lacking_capacity("requests")
         if waited_s > _SOCKET_WAIT_S and transport is not None and transport.is_closing():
             raise Unavailable(self._name, "its client has closed the connection")
-        if waited_s or _request_wait.get().waited_s:
-            _request_wait.set(_RequestWait(waited_s, now_s + deadline_s))
+        if waited_s or self._pace is not None or _request_wait.get() is not _NO_WAIT:
+            _request_wait.set(_RequestWait(arrived_s, waited_s, arrived_s + deadline_s))
         return max(deadline_s - waited_s, (1 - HOPELESS_SHARE) * deadline_s)
 
     async def _wait_for_slot(self, since_s: float, deadline_s: float, weight: int) -> bool:
@@ -215,7 +229,7 @@ class LoadShedder(Generic[C]):
             return False
         request = _Request(self._loop.create_future(), weight)
         self.waiting_requests += weight
-        self._backlog.add(request, request, begun_s=since_s, within_s=deadline_s, was_admitted=False, weight=weight)
+        self._backlog.add(request, request, begun_s=since_s, within_s=deadline_s, weight=weight)
         return await request.is_admitted
 
     def _end_wait(self, request: _Request, *, is_admitted: bool) -> bool:

@@ -417,10 +417,9 @@ class Relay:
         return entity is not None and entity.waiting is not None
 
     def _end_slice(self) -> None:
-        shedder = self._region.shedder
         if self._closed or not self._unfired:
             self._is_firing = False
-        elif shedder.waiting_calls or shedder.waiting_requests:
+        elif self._region.shedder.has_backlog:
             self._loop.call_later(_YIELD_S, self._fire_slice, self._clock.wall_us())
         else:
             self._loop.call_soon(self._fire_slice, self._clock.wall_us())

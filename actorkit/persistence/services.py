@@ -121,6 +121,8 @@ class EntityServices:
     """Runs a coroutine as a background task with the given name. A crash of the task is fatal to the node."""
     fatal: Callable[[JournalFailed], None]
     """Stops the node after a failure that it cannot recover from."""
+    has_backlog: Callable[[], bool] = bool
+    """Returns whether new work waits in the node's queue."""
     system: Any = None
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)

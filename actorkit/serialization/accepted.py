@@ -6,8 +6,11 @@ actorkit validates it when the program passes it in. But a program also passes o
     def post(self, comment: Comment) -> None:  # A validator has turned "R & D" into "R &amp; D".
         self.emit(Posted(comment))  # A second run would store "R &amp;amp; D".
 
-Each value that a program receives has been decoded. So a field counts as validated while it holds the object that the
-decoder has put there. Only records with a validator are remembered: a bound gives the same verdict each time.
+Each value that a program receives has been decoded. So a field counts as validated while it holds what the decoder has
+put there. Decoded text also counts in another field with the same annotation, as after ``dataclasses.replace``. Other
+values cannot be followed like that, because Python shares the object of a small number.
+
+Only fields with a validator are remembered: a constraint gives the same verdict each time.
 """
 
 from __future__ import annotations
@@ -26,10 +29,11 @@ _RECENT_MAX: Final = 64
 
 
 class _Entry(NamedTuple):
-    record: Any
-    """A struct or a dict has no weak references. Without a reference, another object could get the same id."""
+    value: Any
+    """A record or a text. These have no weak references, and without a reference another object could get the id."""
     declared: Any
-    values: dict[str, Any]
+    fields: dict[str, tuple[Any, Any]]
+    """For each field with a validator: its value, and the value's ``_contents``."""
 
 
 _entries: Final[dict[int, _Entry]] = {}
@@ -37,12 +41,32 @@ _recent: Final = deque[_Entry]()
 _older: Final = deque[_Entry]()
 
 
-def accepted_fields(record: Any, declared: Any) -> Mapping[str, Any]:
-    """Return the values that a record's fields with a validator had when it was decoded, or none for a new record."""
+def is_accepted(record: Any, node: Node, name: str, value: Any) -> bool:
+    """Return whether the value of a record's field was decoded, and has not changed since."""
     entry = _entries.get(id(record))
-    if entry is None or entry.declared != declared:
-        return {}
-    return entry.values
+    if entry is not None and entry.declared == node.declared and name in entry.fields:
+        decoded, contents = entry.fields[name]
+        if value is decoded:
+            return contents is value or contents == _contents(value)
+    entry = _entries.get(id(value))
+    field = node.fields.get(name)
+    return entry is not None and field is not None and _is_own_text(value) and entry.declared == field.declared
+
+
+def _contents(value: Any) -> Any:
+    """Return a copy of the collections in a value, which shows a later change in place."""
+    if value.__class__ is list:
+        return [_contents(each) for each in value]
+    if value.__class__ is dict:
+        return {key: _contents(each) for key, each in value.items()}
+    if value.__class__ is set:
+        return set(value)
+    return value
+
+
+def _is_own_text(value: Any) -> bool:
+    """Python shares the objects of shorter texts."""
+    return value.__class__ in (str, bytes) and len(value) > 1
 
 
 def values_of(node: Node, record: Any) -> dict[str, Any]:
@@ -98,8 +122,7 @@ class AcceptedRecords:
             records = [values_of(node, each) for each in values]
             if node in self._names:
                 for value, fields in zip(values, records, strict=True):
-                    kept = {name: fields[name] for name in self._names[node] if name in fields}
-                    _remember(_Entry(value, node.declared, kept))
+                    self._note_record(node, value, fields)
             return [(part, [each[name] for each in records if name in each]) for name, part in node.fields.items()]
         if cls is tuple and ... not in get_args(node.declared):
             return [(part, [each[place] for each in values]) for place, part in enumerate(node.arguments)]
@@ -107,6 +130,17 @@ class AcceptedRecords:
         if issubclass(cls, Mapping):
             inner.append((node.arguments[-1], [*chain.from_iterable(each.values() for each in values)]))
         return inner
+
+    def _note_record(self, node: Node, record: Any, values: dict[str, Any]) -> None:
+        fields: dict[str, tuple[Any, Any]] = {}
+        for name in self._names[node]:
+            value = values.get(name)
+            if _is_own_text(value) and not has_validator(node):
+                _remember(_Entry(value, node.fields[name].declared, {}))
+            elif name in values:
+                fields[name] = value, _contents(value)
+        if fields:
+            _remember(_Entry(record, node.declared, fields))
 
 
 def _validated_fields(record: Node) -> list[str]:
@@ -122,7 +156,7 @@ def _validated_fields(record: Node) -> list[str]:
 
 def _remember(entry: _Entry) -> None:
     """Add an entry, and review three others. So the table stays in proportion to the records that are in use."""
-    _entries[id(entry.record)] = entry
+    _entries[id(entry.value)] = entry
     _recent.append(entry)
     if len(_recent) > _RECENT_MAX:
         for queue in (_recent, _older, _older):
@@ -132,16 +166,16 @@ def _remember(entry: _Entry) -> None:
 def _review_oldest(queue: deque[_Entry]) -> None:
     with suppress(IndexError):  # The queue is empty. Threads share it, so a test beforehand would prove nothing.
         entry = queue.popleft()
-        if _entries.get(id(entry.record)) is not entry:
+        if _entries.get(id(entry.value)) is not entry:
             return
         if _reference_count(entry) > _UNUSED_COUNT:
             _older.append(entry)
         else:
-            del _entries[id(entry.record)]
+            del _entries[id(entry.value)]
 
 
 def _reference_count(entry: _Entry) -> int:
-    return sys.getrefcount(entry.record)
+    return sys.getrefcount(entry.value)
 
 
 _UNUSED_COUNT: Final = _reference_count(_Entry(object(), None, {}))

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import deepcopy
 from decimal import Decimal
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -31,7 +31,7 @@ from actorkit.serialization.metadata import (
 from actorkit.serialization.model_types import is_model
 
 if TYPE_CHECKING:
-    from actorkit.serialization.adapters.description import Description
+    from actorkit.serialization.adapters.json_text import ForJson
     from actorkit.serialization.adapters.objects import ForObjects
 
 skips_checks: Final = ContextVar("actorkit_skips_checks", default=False)
@@ -68,7 +68,7 @@ class Checks:
         self._checked = graph.leading_to(filter(_has_check, graph.nodes))
         self.is_empty = not self._checked
         self.may_convert = any(has_validator(node) for node in self._checked if node.validated_by is None)
-        """False if the metadata has only bounds, lengths and predicates."""
+        """False if the metadata has only constraints, such as bounds and patterns."""
         built = [node for node in graph.nodes if is_validated_when_built(node.origin) and node.validated_by is None]
         self.reads_json = not self.is_empty or not all(is_model(node.origin) for node in built)
         """True if Pydantic must read the type's JSON. msgspec calls it for a model, but not for its dataclasses."""
@@ -92,7 +92,7 @@ class Checks:
         return ForObjects(self._checked)
 
     @cached_property
-    def _json(self) -> Description:
+    def _json(self) -> ForJson:
         from actorkit.serialization.adapters.json_text import ForJson
 
         return ForJson(self._objects)
@@ -118,10 +118,10 @@ class Checks:
 
     def from_json(self, text: str | bytes, name: str) -> Any:
         """Return the value that Pydantic reads from JSON. Raises ``InvalidValue``, which calls it ``name``."""
-        adapter = self._json.adapter(self._root)
+        description = self._json
         if self._has_decimals:
-            text = _with_exact_numbers(text)
-        return _validated(lambda given: adapter.validate_json(given, by_alias=True, by_name=True), text, name)
+            description = description.for_numbers_in(text)
+        return _validated(partial(description.validate, self._root), text, name)
 
 
 def checks_of(declared: Any) -> Checks:
@@ -160,22 +160,6 @@ def _validated(validate: Callable[[Any], Any], value: Any, name: str) -> Any:
         raise
     except TypeError as error:  # Callers would take it for invalid input.
         raise DeclarationError(f"A check of {name or 'the value'} has failed: {error}") from error
-
-
-def _with_exact_numbers(text: str | bytes) -> str | bytes:
-    """Quote each number that a float cannot hold, because Pydantic reads a ``Decimal`` from a number as a float."""
-    quoted: list[str] = []
-
-    def read(number: str) -> float | str:
-        if Decimal(repr(float(number))) == Decimal(number):
-            return float(number)
-        quoted.append(number)
-        return number
-
-    value = msgspec.json.Decoder(float_hook=read).decode(text)
-    if quoted:
-        return msgspec.json.encode(value)
-    return text
 
 
 def broken_check(error: BaseException) -> InvalidValue | None:

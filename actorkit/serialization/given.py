@@ -12,8 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit.serialization.model_types import is_model
 from actorkit.serialization.models import dumped
-from actorkit.serialization.values import EXACT, canonical
+from actorkit.serialization.values import EXACT, canonical, values_in
 
 _GIVEN_BYTES: Final = 12
 _PART_BYTES: Final = 8
@@ -31,9 +32,28 @@ class _Converted(tuple[Any, ...]):
 def digest_as_given(name: str, value: Any) -> bytes:
     """Return the hash of a value that has not been validated yet, or no bytes if it cannot be encoded."""
     try:
-        return blake2b(_encode((name, canonical(value, EXACT))), digest_size=_GIVEN_BYTES).digest()
+        return blake2b(_encode((name, _described(value))), digest_size=_GIVEN_BYTES).digest()
     except (TypeError, ValueError, OverflowError, RecursionError, AttributeError):
         return b""
+
+
+def _described(value: Any) -> Any:
+    """Like ``canonical``, but with the classes, because a validator may take several: ``Km(1)`` is not ``Mi(1)``."""
+    cls: Any = value.__class__
+    if issubclass(cls, dict):
+        return sorted(_encode([_described(key), _described(each)]) for key, each in value.items())
+    if issubclass(cls, set | frozenset):
+        return "set", sorted(_encode(_described(each)) for each in value)
+    parts = values_in(value)
+    if parts is None or is_model(cls):
+        return cls.__name__, canonical(value, EXACT)
+    return cls.__name__, [_described(each) for each in parts]
+
+
+def digest_of_json(name: str, text: str) -> bytes:
+    """Return the hash of JSON that has not been validated yet. Spaces and the order of keys do not count."""
+    members = msgspec.json.Decoder(float_hook=msgspec.Raw).decode(text)
+    return blake2b(msgspec.json.encode([name, members], order="sorted"), digest_size=_GIVEN_BYTES).digest()
 
 
 def with_given(bound: tuple[Any, ...], given: bytes) -> tuple[Any, ...]:

@@ -155,10 +155,15 @@ def reachable_from(start: Node, *, within_records: bool = True) -> list[Node]:
 
 
 def has_validator(node: Node) -> bool:
-    """Return whether a part has a check that may convert. A bound, a length or a predicate never does."""
+    """Return whether a part has a check that must not run twice, because it may change or refuse its own result."""
     if validates_itself(node.origin):
         return not is_validated_when_built(node.origin)
-    return any(role_of(item) is Role.CHECK and item.__class__.__module__ != "annotated_types" for item in node.items)
+    checks = [item for item in node.items if role_of(item) is Role.CHECK]
+    if any(not class_names(item) & {*_CONSTRAINTS, "UuidVersion"} for item in checks):
+        return True
+    # Pydantic matches a pattern before it changes the case.
+    changes_case = any(getattr(item, "to_lower", None) or getattr(item, "to_upper", None) for item in checks)
+    return changes_case and any(getattr(item, "pattern", None) for item in checks)
 
 
 def reads_raw_input(node: Node) -> bool:

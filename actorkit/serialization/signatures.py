@@ -35,7 +35,7 @@ from actorkit.serialization.encoding import (
     plain_fields,
 )
 from actorkit.serialization.exchange import Exchange, exchanged, has_records, hide_marks
-from actorkit.serialization.given import digest_as_given, given_of, split_digest, with_given
+from actorkit.serialization.given import digest_as_given, digest_of_json, given_of, split_digest, with_given
 from actorkit.serialization.marks import marked_arguments
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
@@ -285,8 +285,7 @@ class Signature:
             bound = msgspec.structs.astuple(self._arguments.store(self._struct(**values))[1])
             if not self._may_convert_json:
                 return bound
-            members = msgspec.json.decode(arguments, type=dict[str, msgspec.Raw])
-            return with_given(bound, digest_as_given(f"{self.name} json", members))
+            return with_given(bound, digest_of_json(self.name, arguments))
         except DeclarationError:
             raise
         except (*UNDECODABLE, TypeError) as error:

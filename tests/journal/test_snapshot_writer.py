@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from actorkit.load.background import Strain
 from actorkit.errors import JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import StoredSnapshot
@@ -30,7 +29,7 @@ async def saved(store: FailingStore) -> tuple[SnapshotWriter, list[JournalFailed
     """Three snapshots, and what reached ``fatal``."""
     await store.open(4)
     fatal: list[JournalFailed] = []
-    writer = SnapshotWriter(store, keep=1, waiting_max=10, strain=Strain(lambda: 0.0), fatal=fatal.append)
+    writer = SnapshotWriter(store, keep=1, waiting_max=10, fatal=fatal.append)
     for name in "abc":
         writer.save(StoredSnapshot(f"pool/{name}", 1, 1, b""))
     while not writer.is_idle:

@@ -1,4 +1,4 @@
-"""The scenarios of the scorecard. Each story returns a function, which gives its figures once all requests have ended."""
+"""The scenarios of the scorecard. A story returns a function that gives its figures once all requests have ended."""
 
 import asyncio
 from functools import partial

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.load.backlog import Backlog
+from actorkit.load.backlog import PATIENT_SHARE, Backlog
 from actorkit.load.transit import Transit
 
 pytestmark = pytest.mark.thorough
@@ -21,16 +21,20 @@ def test_items_end_once_and_in_order_and_none_is_refused_before_one_was_late(slo
         ended.append((item, True))
         return True
 
-    backlog = Backlog(start=start, refuse=lambda item: ended.append((item, False)))
+    def refuse(item):
+        ended.append((item, False))
+        return True
+
+    backlog = Backlog(start=start, refuse=refuse)
     now_s = 0.0
     has_refused = False
     for arrivals, lasted_s, quota in slots:
         for _ in range(arrivals):
-            backlog.add(len(arrived_s), since_s=now_s, within_s=within_s)
+            backlog.add(len(arrived_s), None, begun_s=now_s, within_s=within_s)
             arrived_s.append(now_s)
         now_s += lasted_s
         before = len(ended)
-        backlog.begin_slot(now_s, lasted_s=lasted_s, quota=quota)
+        backlog.begin_slot(now_s, quota)
         assert sum(is_started for _, is_started in ended[before:]) <= quota
         assert not (backlog and backlog.take_room())
         for item, is_started in ended[before:]:
@@ -51,37 +55,51 @@ def test_a_heavy_item_starts_when_the_first_of_as_many_single_items_would(slots)
     singles = Backlog(start=lambda item: started_singly.append(item) or True, refuse=pytest.fail)
     weights = []
     for quota, arrivals in slots:
-        heavy.begin_slot(0, lasted_s=0, quota=quota)
-        singles.begin_slot(0, lasted_s=0, quota=quota)
+        heavy.begin_slot(0, quota)
+        singles.begin_slot(0, quota)
         for weight in arrivals:
             item = len(weights)
             weights.append(weight)
             if heavy.take_room(weight):
                 started.append(item)
             else:
-                heavy.add(item, since_s=0, within_s=5, weight=weight)
+                heavy.add(item, None, begun_s=0, within_s=5, weight=weight)
             for _ in range(weight):
                 if singles.take_room():
                     started_singly.append(item)
                 else:
-                    singles.add(item, since_s=0, within_s=5)
+                    singles.add(item, None, begun_s=0, within_s=5)
         assert started == list(dict.fromkeys(started_singly))
         assert len(heavy) == sum(weights[len(started) :])
 
 
-@pytest.mark.parametrize(("pause_s", "patience_s"), [(3, 0.75), (20, 3)])
-def test_a_backlog_that_grows_again_soon_after_an_overload_is_cut_sooner(pause_s, patience_s):
+@given(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, 1)), max_size=20))
+def test_the_oldest_item_starts_first_but_overtakes_none_of_its_channel(items):
+    backlog = Backlog(start=pytest.fail, refuse=pytest.fail)
+    places = []
+    for number, (channel, begun_s) in enumerate(items):
+        backlog.add(number, channel, begun_s=begun_s, within_s=5)
+        places.append(max(at_s for its_channel, at_s in items[: number + 1] if its_channel == channel))
+    assert backlog.take_all() == sorted(range(len(items)), key=places.__getitem__)
+
+
+def test_the_patience_shrinks_while_items_are_refused_and_grows_back():
     now_s = 0.0
     refused_after_s = []
-    backlog = Backlog(start=lambda _: True, refuse=lambda arrived_s: refused_after_s.append(now_s - arrived_s))
-    for arrivals, for_s in [(6, 8), (0, pause_s), (6, 8)]:
-        refused_after_s.clear()
-        for _ in range(10 * for_s):
-            for _ in range(arrivals):
-                backlog.add(now_s, since_s=now_s, within_s=5)
-            now_s += 0.1
-            backlog.begin_slot(now_s, lasted_s=0.1, quota=2)
-    assert refused_after_s[0] == pytest.approx(patience_s, abs=0.15)
+
+    def refuse(arrived_s):
+        refused_after_s.append(now_s - arrived_s)
+        return True
+
+    backlog = Backlog(start=lambda _: True, refuse=refuse)
+    for arrivals in [6] * 120 + [0] * 60:
+        for _ in range(arrivals):
+            backlog.add(now_s, None, begun_s=now_s, within_s=5)
+        now_s += 0.1
+        backlog.begin_slot(now_s, 2)
+    assert refused_after_s[0] == pytest.approx(3, abs=0.15)
+    assert refused_after_s[-1] == pytest.approx(0.2, abs=0.15)
+    assert backlog.patience == PATIENT_SHARE
 
 
 @given(

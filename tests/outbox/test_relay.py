@@ -501,8 +501,7 @@ async def test_slow_calls_leave_reminders_a_share_of_the_time(
 ) -> None:
     system = await nodes.start(journal)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(200)))
-    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", 1)
-    monkeypatch.setattr("actorkit.load.background.Strain.level", 1.0)
+    monkeypatch.setattr(type(system.region.shedder), "has_backlog", True)
 
     def work_for_a_millisecond() -> None:
         nodes.clock.wall_offset_us += 1_000
@@ -519,7 +518,7 @@ async def test_many_due_reminders_are_read_in_large_pages(
     monkeypatch.setattr("actorkit.outbox.relay._SLICE_REMINDERS", 2)
     system = await nodes.start(journal, deliveries_max=100)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(500)))
-    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", 1)
+    monkeypatch.setattr(type(system.region.shedder), "has_backlog", True)
     read_due = journal.inner.read_due
     limits: list[int] = []
 
@@ -676,7 +675,7 @@ def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
 @pytest.mark.thorough
 def test_reminders_that_wait_for_a_slice_are_left_to_the_shards_next_owner(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("actorkit.outbox.relay._SLICE_REMINDERS", 1)
-    monkeypatch.setattr("actorkit.load.shedding.LoadShedder.waiting_requests", 1)
+    monkeypatch.setattr("actorkit.load.shedding.LoadShedder.has_backlog", True)
 
     async def story(cluster: SimulatedCluster) -> None:
         async def note(system: ActorSystem) -> None:

@@ -1,11 +1,14 @@
 """Constraints and validators outside a Pydantic model apply to new values, and never to stored ones."""
 
 import dataclasses
+import html
+import itertools
 import json
 import operator
 from dataclasses import dataclass
+from datetime import date
 from decimal import Decimal
-from typing import Annotated, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import annotated_types
 import msgspec
@@ -20,6 +23,7 @@ from actorkit.problems import Problem
 from actorkit.serialization import accepted
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
 
 T = TypeVar("T")
 Doubled = Annotated[int, AfterValidator(lambda number: 2 * number)]
@@ -237,7 +241,7 @@ class Voucher(msgspec.Struct, tag="voucher", forbid_unknown_fields=True):
 
 class Point(msgspec.Struct, array_like=True, tag=1):
     x: PositiveInt
-    y: int | msgspec.UnsetType = msgspec.UNSET
+    y: int = 0
 
 
 def test_the_json_of_a_struct_keeps_its_tag_names_and_layout():
@@ -336,3 +340,82 @@ def test_only_records_that_are_in_use_stay_remembered():
         signature.bind((Box(number),), {})
     assert len(accepted._entries) <= before + 100
     assert [signature.bind(each, {}) for each in kept] == kept
+
+
+Sku = Annotated[str, Field(pattern="^[A-Z]+$")]
+Escaped = Annotated[str, AfterValidator(html.escape)]
+
+
+@pytest.mark.parametrize("item", [Sku, Annotated[Sku, AfterValidator(str.strip)]], ids=["constraint", "validator"])
+def test_a_received_record_is_checked_after_a_change_in_place(item):
+    signature = taking(Box[list[item]])
+    (box,) = signature.bind((Box(["A"]),), {})
+    box.content.append("not a sku")
+    with pytest.raises(InvalidValue, match="pattern"):
+        signature.bind((box,), {})
+
+
+def test_validated_text_stays_validated_in_a_copy_of_its_record_and_in_an_event():
+    @dataclass(frozen=True)
+    class Note:
+        text: Escaped
+        is_done: bool = False
+
+    signature = taking(Note)
+    (note,) = signature.bind((Note("R & D"),), {})
+    assert signature.bind((dataclasses.replace(note, is_done=True),), {}) == (Note("R &amp; D", True),)
+    (text,) = taking(Escaped).bind(("R & D",), {})
+    assert signature.bind((Note(text),), {}) == (Note("R &amp; D"),)
+    assert taking(Box[Name]).bind((Box(text),), {}) == (Box("r &amp; d"),)
+
+
+def test_a_bound_applies_to_an_instance_in_a_pydantic_dataclass():
+    @pydantic.dataclasses.dataclass
+    class Outer:
+        inner: Box[tuple[Sku, PositiveInt]]
+
+    with pytest.raises(InvalidValue, match="greater than 0"):
+        taking(Outer).bind((Outer(Box(("A", -1))),), {})
+
+
+def test_only_a_decimal_keeps_the_digits_of_its_json():
+    declared = tuple[Annotated[Decimal, Field(gt=0, decimal_places=2)], Any, pydantic.StrictFloat]
+    price, untyped, strict = posted(declared, "[19.90, 0.10000000000000001, 0.10000000000000001]")
+    assert str(price) == "19.90"
+    assert untyped == 0.1
+    assert strict == 0.1
+
+
+def test_json_that_msgspec_reads_is_still_read_beside_a_check():
+    class Patch(msgspec.Struct):
+        count: PositiveInt
+        note: str | msgspec.UnsetType = msgspec.UNSET
+
+    class Stay(NamedTuple):
+        day: Annotated[date, pydantic.Strict()]
+
+    @pydantic.dataclasses.dataclass(config={"strict": True})
+    class Scan:
+        day: date
+        image: bytes
+
+    day = date(2030, 1, 1)
+    assert posted(Patch, '{"count": 1}') == Patch(1)
+    assert posted(Stay, '["2030-01-01"]') == Stay(day)
+    assert posted(Scan, '{"day": "2030-01-01", "image": "AP8="}') == Scan(day, b"\0\xff")
+    assert posted(dict[Literal[1, 2], PositiveInt], '{"1": 5}') == {1: 5}
+    assert posted(pydantic.SkipValidation[date], '"2030-01-01"') == day
+
+
+def test_the_hash_of_given_arguments_tells_classes_apart_and_ignores_the_order_of_keys():
+    metres = {Assigned: 1000, Decorated: 1609}
+    signature = taking(Annotated[int, pydantic.BeforeValidator(lambda given: metres[type(given)] * given.count)])
+    stored = signature.digest(signature.bind((Assigned(1),), {}), EXACT)
+    assert signature.is_digest_of(stored, signature.bind((Assigned(1),), {}))
+    assert not signature.is_digest_of(stored, signature.bind((Decorated(1),), {}))
+
+    salts = itertools.count()
+    signature = taking(dict[str, Annotated[int, AfterValidator(lambda _: next(salts))]])
+    stored = signature.digest(signature.from_json('{"value": {"a": 1, "b": 2}}'), EXACT)
+    assert signature.is_digest_of(stored, signature.from_json('{"value": {"b": 2,  "a": 1}}'))
+    assert not signature.is_digest_of(stored, signature.from_json('{"value": {"b": 1, "a": 2}}'))

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from actorkit import CallError, OutcomeUnknown, Overloaded, SystemSettings, Unavailable
-from actorkit.load.background import Strain
 from actorkit.errors import ActorFailed
+from actorkit.load.background import Strain
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import outcome
 from tests.sharded.actors import Busy, Probe, Shelf, details, forever, hooks, keep_items_on_shelves, life, seen

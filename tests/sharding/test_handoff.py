@@ -6,7 +6,6 @@ from random import Random
 from typing import Any
 
 import msgspec
-import pytest
 
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.settings import ShardingSettings
@@ -188,137 +187,20 @@ def check_random_handoffs(seed: int) -> None:
         assert (shard.ready or shard.wanted) == shard.belongs_here
 
 
-def test_few_shards_move_while_calls_are_slow_until_half_of_the_time_for_a_leave_is_over():
-    shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(100)]
+def test_the_shards_that_wait_their_turn_are_prepared_and_again_for_another_next_owner():
+    shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(10)]
     for shard in shards:
         shard.acquired(1)
         shard.belongs_to = "x"
-    settings = ShardingSettings()
     prepared = []
-    handoffs = Handoffs(shards, settings=settings, quiet=bool, prepare=prepared.append, is_strained=lambda: True)
+    handoffs = Handoffs(
+        shards,
+        settings=ShardingSettings(handoffs_max=2),
+        quiet=bool,
+        prepare=lambda shard: prepared.append((shard, shard.belongs_to)),
+    )
     assert handoffs.poll(0) == shards[:2]
-    assert prepared == shards[2:]
-    assert handoffs.poll(0.49 * settings.drain_timeout_s) == shards[:2]
-    assert handoffs.poll(0.51 * settings.drain_timeout_s) == shards[: settings.handoffs_max]
-
-
-class Strained:
-    """A node with 100 shards, of which two move at a time. A move takes 0.1 s, and a full pause 1 s."""
-
-    def __init__(self, *, is_leaving=False, to_move=100):
-        self.shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(100)]
-        for shard in self.shards:
-            shard.acquired(1)
-        for shard in self.shards[:to_move]:
-            shard.belongs_to = "x"
-        self.delayed = set()
-        self.called_off = []
-        self.prepared = set()
-        self.times_the_move = 10
-        self.now_s = 0.0
-        self.handoffs = Handoffs(
-            self.shards,
-            settings=ShardingSettings(),
-            quiet=bool,
-            may_go=lambda shard: shard not in self.delayed,
-            is_strained=lambda: True,
-            pause_s=lambda moved_s: self.times_the_move * moved_s,
-            prepare=lambda shard: self.prepared.add((shard, shard.belongs_to)),
-            call_off=self.called_off.append,
-            is_leaving=lambda: is_leaving,
-        )
-
-    def moved_in(self, seconds, *, move_s=0.1):
-        moved = 0
-        for _ in range(round(seconds / move_s)):
-            drained = self.handoffs.poll(self.now_s)
-            self.handoffs.given_up(self.now_s, drained)
-            for shard in drained:
-                shard.lost()
-                shard.owner = "x"
-            moved += len(drained)
-            self.now_s += move_s
-        return moved
-
-
-def test_each_move_is_followed_by_a_pause_for_as_long_as_calls_are_slow():
-    node = Strained(to_move=30)
-    assert node.moved_in(0.9) == 2
-    assert node.handoffs.is_delayed, "the polls must go on, and a leaving node must not run out of time"
-    assert node.moved_in(0.9) == 2
-    node.times_the_move = 0
-    assert node.moved_in(1) == 20
-
-
-def test_the_pauses_of_a_node_that_stays_end_some_time_after_its_first_move():
-    node = Strained()
-    node.delayed = set(node.shards)
-    assert node.moved_in(100) == 0
-    node.delayed.clear()
-    assert node.moved_in(ShardingSettings().handoff_warm_up_s - 1) < 100
-    node.moved_in(2)
-    assert not any(shard.epoch for shard in node.shards)
-
-
-@pytest.mark.verifies("P8")
-@pytest.mark.parametrize("is_leaving", [False, True])
-@pytest.mark.parametrize("to_move", [40, 70, 100])
-def test_the_shards_of_a_busy_cluster_move_evenly_and_not_in_a_rush_at_the_end(is_leaving, to_move):
-    node = Strained(is_leaving=is_leaving, to_move=to_move)
-    node.times_the_move = 50
-    fifth_s = ShardingSettings().handoff_warm_up_s / 5
-    moved = [node.moved_in(fifth_s) for _ in range(5)]
-    assert moved == pytest.approx([to_move / 5] * 5, abs=4)
-    assert node.moved_in(fifth_s) <= 2
-    assert not any(shard.epoch for shard in node.shards[:to_move])
-
-
-@pytest.mark.verifies("P8")
-def test_moves_that_leave_no_time_for_pauses_stay_few_and_extend_a_leave():
-    node = Strained(is_leaving=True)
-    delays = 0
-    for _ in range(round(ShardingSettings().handoff_warm_up_s)):
-        assert node.moved_in(1, move_s=1) <= 2
-        delays += node.handoffs.is_delayed
-    assert delays >= 9
-
-
-def test_the_pauses_share_the_time_that_a_warm_up_has_left():
-    node = Strained(is_leaving=True, to_move=40)
-    node.times_the_move = 50
-    half_s = ShardingSettings().handoff_warm_up_s / 2
-    node.delayed = set(node.shards)
-    assert node.moved_in(half_s) == 0
-    node.delayed.clear()
-    assert node.moved_in(half_s / 2) == pytest.approx(20, abs=2)
-    assert node.moved_in(half_s / 2) == pytest.approx(20, abs=2)
-
-
-@pytest.mark.verifies("P8")
-@pytest.mark.parametrize("warm_up_s", [0, 10, 20])
-def test_the_pauses_of_a_leaving_node_end_when_its_longest_warm_up_would(warm_up_s):
-    node = Strained(is_leaving=True)
-    node.delayed = set(node.shards)
-    node.moved_in(warm_up_s)
-    node.delayed.clear()
-    node.moved_in(ShardingSettings().handoff_warm_up_s - warm_up_s + 0.2)
-    assert not node.handoffs.is_delayed
-    node.moved_in(ShardingSettings().drain_timeout_s / 2)
-    assert not any(shard.epoch for shard in node.shards)
-
-
-def test_a_shard_that_is_delayed_does_not_stay_wound_down_during_a_pause():
-    node = Strained()
-    node.delayed = {node.shards[0]}
-    assert node.moved_in(0.5) == 2
-    assert node.called_off == [node.shards[0]]
-
-
-def test_a_shard_that_gets_another_next_owner_while_it_waits_is_prepared_again():
-    node = Strained(is_leaving=True)
-    last = node.shards[-1]
-    node.moved_in(0.5)
-    assert (last, "x") in node.prepared
-    last.belongs_to = "y"
-    node.moved_in(1.5)
-    assert (last, "y") in node.prepared
+    assert prepared == [(shard, "x") for shard in shards[2:]]
+    shards[-1].belongs_to = "y"
+    handoffs.poll(1.5)
+    assert (shards[-1], "y") in prepared

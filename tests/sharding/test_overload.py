@@ -1,8 +1,10 @@
 """An overloaded node refuses early and keeps working. A node that is only busy refuses nothing."""
 
 import asyncio
+import re
 
 import pytest
+from msgspec.structs import replace
 
 from actorkit import Overloaded, SystemSettings, Unavailable, atomically
 from actorkit.cluster import ClusterSettings
@@ -14,6 +16,8 @@ from actorkit.testing.simulation import spend_cpu
 from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
 
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=60), remoting=RemotingSettings(idle_timeout_s=60))
+FULL_JOURNAL_S = 2
+"""A call waits in the queue, for the commit in flight, and for its own. A full commit takes 0.7 s."""
 
 
 async def price(system, number):
@@ -300,7 +304,51 @@ def test_overload_of_the_journal_is_refused_although_the_loop_is_idle(monkeypatc
     late = [each for each in run(story) if each.due_s >= 15]
     assert set(names(late)) == {"answered", "Overloaded"}
     assert names(late)["answered"] >= 0.8 * PEAK * 5
-    assert max(each.took_s for each in late) < 1
+    assert max(each.took_s for each in late) < FULL_JOURNAL_S
+
+
+@pytest.mark.parametrize(
+    ("is_journal", "says"),
+    [(False, "queue for the processor.*raise the number of nodes"), (True, "journal.*capacity of the database")],
+    ids=["processor", "journal"],
+)
+@pytest.mark.thorough
+def test_a_refusal_names_what_is_short(is_journal, says, monkeypatch):
+    errors = []
+
+    async def call(system, number):
+        quote = system.get(Quote, str(number % 20))
+        method = quote.price
+        if is_journal:
+            method = quote.price_quickly
+        try:
+            await method.options(deadline_s=2)()
+        except Overloaded as error:
+            errors.append(str(error))
+
+    async def story(world):
+        (node,) = world.nodes
+        if is_journal:
+            delay_commits(node.system, lambda appends: appends / PEAK, monkeypatch)
+        await offer(world, node, call, rate=3 * PEAK, seconds=6)
+
+    run(story)
+    assert all(re.search(says, error) for error in errors[-100:])
+    assert len(errors) > 100
+
+
+@pytest.mark.parametrize("call", [price, serve_a_request])
+@pytest.mark.thorough
+def test_nothing_waits_or_is_refused_if_shedding_is_off(call):
+    settings = replace(PATIENT, sharding=ShardingSettings(shed_load=False))
+
+    async def story(world):
+        (node,) = world.nodes
+        outcomes = await offer(world, node, call, rate=3 * PEAK, seconds=4)
+        assert not node.system.region.shedder.has_backlog
+        return outcomes
+
+    assert "Overloaded" not in names(run(story, settings=settings))
 
 
 def delay_commits(system, seconds_for, monkeypatch):
@@ -377,7 +425,7 @@ def test_calls_do_not_get_slower_in_a_long_overload_and_no_limit_outlasts_it(mon
         return overload, await offer(world, node, call, rate=10 * PEAK, seconds=5)
 
     overload, afterwards = run(story)
-    assert max(each.took_s for each in overload if each.due_s >= 30) < 1
+    assert max(each.took_s for each in overload if each.due_s >= 30) < FULL_JOURNAL_S
     assert set(names(each for each in afterwards if each.due_s >= 3)) == {"answered"}
 
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from actorkit.load.admission import Admission
+from actorkit.transactions.hops import HOLD_S
 
 FAST_S, SLOW_S = 0.01, 2.0
 
@@ -16,7 +17,7 @@ class Node:
         self.now_s = 0.0
         self.running = []
         self.needed_s = None
-        self.admission = Admission(self, SimpleNamespace(are_possible=False), entities_max=100_000)
+        self.admission = Admission(self, SimpleNamespace(are_possible=False), entities_max=100_000, hold_s=HOLD_S)
         for _ in range(10_000):
             self.admission.enter(Waiting(self))
 

@@ -20,7 +20,7 @@ class Model:
         self.loop = asyncio.get_running_loop()
         self.seconds_for = seconds_for
         outages = SimpleNamespace(are_possible=False)
-        self.admission = Admission(self.loop, outages, entities_max=100_000, busy_share=lambda: 1.0)
+        self.admission = Admission(self.loop, outages, entities_max=100_000, hold_s=HOLD_S, busy_share=lambda: 1.0)
         self.running = 0
 
     async def offer(self, *, rate, seconds, stuck_every=0, busy_every=0):

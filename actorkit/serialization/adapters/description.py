@@ -18,6 +18,7 @@ from pydantic_core import PydanticCustomError
 from actorkit.errors import DeclarationError
 from actorkit.serialization.metadata import BOUNDS, Node, class_names, constant_defaults, is_record, validates_itself
 from actorkit.serialization.model_types import is_field_info, is_model
+from actorkit.serialization.models import info_of
 from actorkit.serialization.values import NO_DEFAULT, fields_of
 
 annotated: Final[Any] = Annotated
@@ -76,6 +77,8 @@ class Description(ABC):
         if not node.arguments:
             return self.scalar(node, is_encoded)
         parts: list[Any] = [self.rewritten(each) for each in node.arguments]
+        if issubclass(node.origin, collections.abc.Mapping):
+            parts[0] = self.key(node.arguments[0], parts[0])
         if ... in get_args(node.declared):
             parts.append(...)
         return GenericAlias(_CONCRETE.get(node.origin, node.origin), tuple(parts))
@@ -87,7 +90,7 @@ class Description(ABC):
         inner = self.inside(node).rewritten(node.arguments[0], is_encoded=is_encoded, has_rivals=has_rivals)
         items: list[Any] = []
         if node.validated_by is None:
-            items += get_args(node.declared)[1:]
+            items += [item for item in get_args(node.declared)[1:] if not self.ignores(item)]
         elif is_model(node.validated_by):
             items += [check for item in node.items if isinstance(item, msgspec.Meta) for check in _translated(item)]
         if not items:
@@ -106,7 +109,7 @@ class Description(ABC):
         if (node, has_rivals) in self._records:
             return self._records[node, has_rivals]
         fields = _typed_dict(node.origin.__name__, {})
-        record = annotated[fields, *self.around_fields(node)]
+        record = annotated[fields, *self.around_fields(node, fields)]
         self._records[node, has_rivals] = record
         # The fields come last, because one of them may contain the record itself.
         hints = self.tag(node, has_rivals)
@@ -126,6 +129,14 @@ class Description(ABC):
             return _instance_of[node.origin]
         return _CONCRETE.get(node.origin, node.declared)
 
+    def key(self, node: Node, rewritten: Any) -> Any:
+        """Return the annotation for the key of a dict."""
+        return rewritten
+
+    def ignores(self, item: Any) -> bool:
+        """Return whether to keep an item of metadata from Pydantic."""
+        return False
+
     def inside(self, node: Node) -> Description:
         """Return the description for the type that an ``Annotated`` wraps."""
         return self
@@ -135,8 +146,8 @@ class Description(ABC):
         return {}
 
     @abstractmethod
-    def around_fields(self, record: Node) -> list[Any]:
-        """Return the validators that turn the input into a dict of fields, and the result into the record."""
+    def around_fields(self, record: Node, fields: Any) -> list[Any]:
+        """Return the validators that turn the input into a dict of ``fields``, and the result into the record."""
 
     @abstractmethod
     def around_field(self, record: Node, name: str) -> Any:
@@ -214,6 +225,9 @@ def _with_default(hint: Any, record: Node, name: str) -> Any:
     constant = constant_defaults(cls).get(name)
     if constant is NO_DEFAULT and name in derived_fields(cls):
         return not_required[hint]
+    info: Any = info_of(cls)
+    if constant is NO_DEFAULT and any(field.name == name and not field.required for field in info.fields):
+        return annotated[hint, pydantic.Field(default_factory=lambda: msgspec.UNSET)]
     if constant is NO_DEFAULT or is_field_info(constant):
         return hint
     make = dict(fields_of(cls))[name]

@@ -11,7 +11,7 @@ import msgspec
 from pydantic import WrapValidator
 from pydantic_core import PydanticCustomError
 
-from actorkit.serialization.accepted import accepted_fields, values_of
+from actorkit.serialization.accepted import is_accepted, values_of
 from actorkit.serialization.adapters.description import (
     Description,
     adapter_of,
@@ -49,7 +49,7 @@ class ForObjects(Description):
     def around_field(self, record: Node, name: str) -> Any:
         return WrapValidator(_unless_kept)
 
-    def around_fields(self, record: Node) -> list[Any]:
+    def around_fields(self, record: Node, fields: Any) -> list[Any]:
         defaults = _defaults(record)
         is_dict = issubclass(record.origin, dict)
         unchecked = {name for name, field in record.fields.items() if field not in self.checked and not is_dict}
@@ -60,12 +60,11 @@ class ForObjects(Description):
             if record not in self.checked and not is_dict:
                 return value
             values = values_of(record, value)
-            accepted = accepted_fields(value, record.declared)
             given: dict[str, Any] = {}
             for name, each in values.items():
                 if is_field_info(each):  # The field was omitted. Pydantic has its default.
                     continue
-                if name in unchecked or each is accepted.get(name, _ABSENT) or _is_omitted(each, name, defaults):
+                if name in unchecked or is_accepted(value, record, name, each) or _is_omitted(each, name, defaults):
                     given[name] = _Kept(each)
                 else:
                     given[name] = each
@@ -117,8 +116,7 @@ class ForObjects(Description):
             if not _is_instance(value, record):
                 return handler(value)
             values = values_of(record, value)
-            accepted = accepted_fields(value, record.declared)
-            if accepted and all(each is accepted.get(name, _ABSENT) for name, each in values.items()):
+            if values and all(is_accepted(value, record, name, each) for name, each in values.items()):
                 return value
             given: dict[str, Any] = {}
             for name, each in values.items():

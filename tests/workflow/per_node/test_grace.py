@@ -7,7 +7,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Rejected, Run, StepFailed, SystemSettings, publish, step, workflow
-from actorkit.load.background import Strain
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow
@@ -130,11 +129,9 @@ async def test_a_hand_off_repeats_no_step_and_calls_go_on_meanwhile(simulated_cl
     assert sorted(effects) == sorted(f"{prefix}{number}" for number in range(12) for prefix in ("", "after "))
 
 
-async def test_runs_do_not_wait_for_the_pauses_between_hand_offs(simulated_cluster, monkeypatch):
+async def test_runs_go_on_promptly_when_their_node_leaves(simulated_cluster):
     cluster = await simulated_cluster(two_steps.runs, nodes=2)
     await asyncio.sleep(6)
-    monkeypatch.setattr(Strain, "level", 1.0)
-    monkeypatch.setattr(Strain, "pause_s", lambda strain, worked_s: 5.0)
     runs = [cluster.get(two_steps, str(number)) for number in range(24)]
     for run in runs:
         await run.start(2)
