@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
-import resource
 import sys
 import time
 from collections.abc import Iterator
@@ -26,7 +24,7 @@ import actorkit
 from actorkit.ids import shard_of
 from actorkit.journal.urls import journal_from_url
 from bench.http.sale_client import Backend, Balancer
-from bench.http.sale_cluster import Node, distant
+from bench.http.sale_cluster import NEXT_RELEASE, RELEASE, WITHOUT_VIEWS, Node, create_pools, distant, prepare_for_nodes
 from bench.http.sale_load import Load
 from bench.http.sale_pools import HOT, SHARDS
 from bench.http.sale_report import OVERLOADS, SHARE_OF_PEAK, draw, problems_of, summary
@@ -39,7 +37,6 @@ from tests.support.waiting import until
 NODES = 3
 ROUND_TRIP_S = 0.02
 TAKE_OVER_POLL_S = 0.05
-WITHOUT_VIEWS = "bench.http.sale_without_views"
 PICTURE = Path(__file__).parents[2] / "docs" / "images" / "sale.svg"
 
 
@@ -70,7 +67,7 @@ class Sale:
         self._store = journal_from_url(self._journal)
         """For the shards' owners. It is opened before the load, because opening it stalls the generator."""
         self._logs = logs
-        self._program = "_actorkit_main"
+        self._program = RELEASE
         self._names = (f"n{number}" for number in count(1))
         self._backends: dict[Node, Backend] = {}
         self._watchers: dict[Node, asyncio.Task[None]] = {}
@@ -136,7 +133,8 @@ class Sale:
     async def _run(self) -> None:
         with self._phase("set-up"):
             await self._pair.synchronous()
-            await self._create_pools()
+            async with asyncio.timeout(self._plan.patience_s):
+                await create_pools(self._journal, self._load.ledger, self._plan.hot_reservations)
             await self._start(self._nodes, self._journal)
             await self._store.open(None)
         rate = self._plan.rate
@@ -159,19 +157,6 @@ class Sale:
         with self._phase("distant cold start"):
             async with distant(promoted, ROUND_TRIP_S) as proxy:
                 await self._cold_start(f"database {ROUND_TRIP_S * 1000:g} ms away", _journal(proxy))
-
-    async def _create_pools(self) -> None:
-        """Create them in one process, which takes a fraction of the time that three nodes and HTTP take."""
-        process = await Process.start(WITHOUT_VIEWS, self._journal)
-        try:
-            async with asyncio.timeout(self._plan.patience_s):
-                await process.tell("create", ids=list(self._load.ledger.reserved))
-                await process.tell("reserve", id=HOT, times=self._plan.hot_reservations)
-                await process.tell("stop")
-        finally:
-            await process.kill()
-        self._load.ledger.reserved[HOT] += self._plan.hot_reservations
-        self._load.ledger.versions[HOT] += self._plan.hot_reservations
 
     async def _under_load(self, rate: float) -> None:
         self._load.rate = rate
@@ -241,7 +226,7 @@ class Sale:
 
     async def _deploy(self) -> None:
         if self._plan.changed_code:
-            self._program = "bench.http.sale_next_release"
+            self._program = NEXT_RELEASE
         for node in self._nodes:
             if self._plan.start_first:
                 await self._start([self._add_node()], self._journal)
@@ -344,12 +329,7 @@ class Sale:
 
 def measure(plan: Plan, logs: Path) -> dict[str, Any]:
     """Run the sale, with the nodes' logs in the directory ``logs``."""
-    # Each request in flight has a connection. The nodes inherit the limit.
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 65_536 if hard < 0 else min(hard, 65_536)), hard))
-    # An installed node starts from bytecode. Compiling at each start would add seconds to both sides of the cold start.
-    if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
-        os.environ["PYTHONPYCACHEPREFIX"] = str(logs.resolve() / "bytecode")
+    prepare_for_nodes(logs)
     with running_pair() as pair:
         sale = Sale(plan, pair, logs)
         gc.freeze()
@@ -391,7 +371,7 @@ def main(output: Path, picture: Path, report_only: bool, **plan: Any) -> None:
         draw(results, picture)
     if problems:
         sys.exit(1)
-    print("No request failed before or in the deploy, none got 500, and every pool is exact.")
+    print("No request failed before the deploy, none got 500, and every pool is exact.")
 
 
 if __name__ == "__main__":

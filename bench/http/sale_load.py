@@ -7,6 +7,7 @@ import gzip
 import re
 import time
 from array import array
+from collections import deque
 from collections.abc import Coroutine, Iterator
 from datetime import timedelta
 from itertools import count
@@ -30,6 +31,7 @@ IN_FLIGHT_MAX = 8_000
 FAILURES_KEPT = 200
 CLIENTS = 64
 """The requests in flight when the load is closed-loop."""
+STAYS_HELD = 200
 NOT_EXECUTED = (REFUSED, 409, 429, 503)
 KINDS = ("hot", "booking", "read", "probe")
 DROPPED = 3
@@ -50,6 +52,11 @@ class Series:
     def add(self, *row: float) -> None:
         for column, value in zip(self._columns.values(), row, strict=True):
             column.append(value)
+
+    def since(self, began_s: float) -> list[dict[str, float]]:
+        """Return the rows whose first column is at least ``began_s``."""
+        rows = zip(*self._columns.values(), strict=True)
+        return [dict(zip(self._columns, row, strict=True)) for row in rows if row[0] >= began_s]
 
     def columns(self) -> dict[str, list[float]]:
         return {name: [round(value, 4) for value in column] for name, column in self._columns.items()}
@@ -127,9 +134,12 @@ class Load:
                 probe_due_s += max(1 / PROBES_MAX_PER_S, 20 / self.rate)
             await asyncio.sleep(0.005)
 
+    async def drain(self) -> None:
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
     async def finish(self) -> list[str]:
         """Await the requests in flight, look up each write whose outcome is unknown, and return the problems."""
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.drain()
         problems = []
         if self._errors:
             problems.append(f"{len(self._errors):,} calls went wrong. The first: {self._errors[0]}")
@@ -277,3 +287,25 @@ class Load:
         times_s = [each for each in await asyncio.gather(*map(shown_s, self._balancer.ready())) if each is not None]
         if times_s:
             self.probes.add(sent_s, acknowledged_s, max(times_s), shard_of(f"pool/{pool}", SHARDS))
+
+
+class SteadyLoad(Load):
+    """A mix of requests that is the same at every time and rate, so that a peak holds for the whole run."""
+
+    def _replayed(self) -> Iterator[Write]:
+        """Stays with the lengths of random bookings. Each is released again, so the pools do not fill up."""
+        lengths = [stay.nights for stay in self._stays.values()]
+        recent: deque[Write] = deque()
+        for number in count():
+            first = self._random.randrange(self._pools)
+            pools = [self._ids[(first + night) % self._pools] for night in range(self._random.choice(lengths))]
+            recent.append(Write(pools, f"b{number}"))
+            yield recent[-1]
+            if len(recent) > STAYS_HELD:
+                oldest = recent.popleft()
+                if oldest.reservation in self._held:
+                    self._held.remove(oldest.reservation)
+                    yield oldest._replace(is_release=True)
+
+    async def _probe(self) -> None:
+        """Send none, because the probes' share of the load depends on the rate."""

@@ -20,14 +20,15 @@ PHASES = ["set-up", "load", "deploy", *OVERLOADS, "crash", "fail-over", "check",
     [
         ("load", 409, True),
         ("load", 503, False),
-        ("deploy", 504, False),
+        ("deploy", 504, True),
+        ("deploy", 500, False),
         ("3 x peak", 429, True),
         ("crash", 504, True),
         ("fail-over", 503, True),
         ("fail-over", 500, False),
     ],
 )
-def test_requests_may_fail_only_after_the_deploy_and_never_with_500(phase, status, passes):
+def test_requests_may_fail_only_from_the_deploy_on_and_never_with_500(phase, status, passes):
     results = {
         "problems": [],
         "phases": [{"name": name, "began_s": second} for second, name in enumerate(PHASES)],
