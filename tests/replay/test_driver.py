@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 from click.testing import CliRunner
 
+from actorkit import RetryBudget
 from examples.capacity_service.replay import client as replay_client
 from examples.capacity_service.replay import driver as replay_driver
 from examples.capacity_service.replay.bookings import (
@@ -199,6 +200,21 @@ async def test_a_retry_goes_to_the_other_of_two_nodes() -> None:
     ):
         answers = [await client.post("/rpc/pools", {"pool_id": "p", "capacity": 1}, key="k") for _ in range(2)]
     assert [(answer.status, answer.attempts) for answer in answers] == [(200, 2), (200, 1)]
+
+
+async def test_without_budget_a_retry_takes_the_longest_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replay_client, "BACKOFF_MAX_S", 60)
+    monkeypatch.setattr(replay_client, "RetryBudget", lambda: RetryBudget(share=1, tokens_max=1))
+    faults = iter(["refuse", None, "refuse", "refuse"])
+    async with (
+        serving(FakeService(fault=lambda number, path: next(faults))) as url,
+        ServiceClient([url], connections=1, patience_s=30) as client,
+    ):
+        assert (await client.post("/rpc/pools", {"pool_id": "p", "capacity": 1}, key="a")).ok
+        # The answer has earned one retry. The pause before a second one would exceed the patience.
+        with pytest.raises(GaveUp):
+            await client.post("/rpc/pools", {"pool_id": "q", "capacity": 1}, key="b")
+    assert list(faults) == []
 
 
 async def test_patience_ends() -> None:

@@ -1,8 +1,11 @@
 """The replay's HTTP client, which repeats each request until it gets a final answer.
 
 After a broken connection, an overload or an unknown outcome, the client sends the same request, with the same
-``Idempotency-Key``, to the next node. It gives up after ``patience_s``. Every client of the service should retry
-like this. The first attempt goes to the pool's owner, if an earlier answer has named it.
+``Idempotency-Key``, to the next node. It gives up after ``patience_s``. The first attempt goes to the pool's owner, if
+an earlier answer has named it.
+
+Every client of the service should retry like this: with growing pauses, jitter and a budget. The replay must finish
+all its work, so without budget it takes the longest pause. A client that may fail passes the error on instead.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from typing import NamedTuple
 import aiohttp
 import msgspec
 
+from actorkit import RetryBudget
 from examples.capacity_service.http.hints import OWNER_HEADER, SERVED_BY_HEADER, OwnerHints
 
 __all__ = [
@@ -35,8 +39,9 @@ __all__ = [
     "ShownAnswer",
 ]
 
-BACKOFF_MIN_S = 0.05
+BACKOFF_MIN_S = 0.025
 BACKOFF_MAX_S = 2.0
+"""Jitter makes each pause up to twice as long."""
 ATTEMPT_TIMEOUT_S = 15.0
 """This exceeds the service's deadline, so that the service reports how a request ended."""
 
@@ -197,6 +202,7 @@ class ServiceClient:
         self.patience_s = patience_s
         self._session: aiohttp.ClientSession | None = None
         self._wall_offset_s = time.time() - time.perf_counter()
+        self._budget = RetryBudget()
         self.retries = 0
 
     async def __aenter__(self) -> ServiceClient:
@@ -252,6 +258,7 @@ class ServiceClient:
                 answer = await self._attempt(method, node + path, headers, body)
                 self._hints.learn(node, served_by=answer.served_by, pool_id=pool_id, owner=answer.owner)
                 if answer.status < HTTPStatus.BAD_REQUEST or not _problem(answer.body).retryable:
+                    self._budget.succeeded()
                     return Response(answer.status, answer.body, attempts, self._wall(started_s), self._wall())
                 failure = f"{answer.status} {_problem(answer.body).name}"
                 wait_s = answer.retry_after_s
@@ -261,11 +268,17 @@ class ServiceClient:
                     raise _Unreachable from error
                 failure = f"{type(error).__name__} {error}".rstrip()
             self.retries += 1
-            wait_s = min(BACKOFF_MAX_S, max(wait_s, backoff_s * random.uniform(0.5, 1.0)))  # noqa: S311 (jitter)
+            wait_s = self._pause_s(max(wait_s, backoff_s))
             backoff_s = min(BACKOFF_MAX_S, backoff_s * 2)
             if time.perf_counter() - started_s + wait_s > self.patience_s:
                 raise GaveUp(f"{method} {path}", self.patience_s, failure)
             await asyncio.sleep(wait_s)
+
+    def _pause_s(self, wanted_s: float) -> float:
+        if not self._budget.allows_retry():
+            wanted_s = BACKOFF_MAX_S
+        # Clients that were refused together must not come back together, so `Retry-After` gets jitter too.
+        return min(wanted_s, BACKOFF_MAX_S) * random.uniform(1, 2)  # noqa: S311 (jitter)
 
     def _first_node(self, pool_id: str) -> int:
         """Return the index of the node that gets a request's first attempt."""

@@ -3,12 +3,15 @@
 const READ_TIMEOUT_MS = 2500;
 const WRITE_TIMEOUT_MS = 7000;
 const WRITE_ATTEMPTS = 12;
+const RETRY_TOKENS_MAX = 30;
 
 // The address bar may have a user name and password for a proxy, and fetch refuses such a URL.
 const home = { url: new URL(".", location.origin + location.pathname).href };
 let targets = [home];
 let current = home;
 let isDirect = false;
+// A budget like actorkit's RetryBudget: a repeated write spends a token, and each answer earns a tenth of one.
+let retryTokens = RETRY_TOKENS_MAX;
 
 // A browser that blocks cookies blocks this storage too. The page then remembers nothing through a reload.
 function openStorage() {
@@ -58,6 +61,7 @@ async function request(target, path, timeoutMs, init = {}) {
     if (token && location.protocol === "http:") await fetchFromNode(target, "page/logo.svg", { method: "HEAD", signal });
     if (token) headers.Authorization = `Bearer ${token}`;
     const response = await fetchFromNode(target, path, { ...init, headers, signal });
+    if (!isUndecided(response)) retryTokens = Math.min(retryTokens + 0.1, RETRY_TOKENS_MAX);
     return { status: response.status, body: await response.json() };
   } catch {
     return { status: 0 };
@@ -100,6 +104,10 @@ export async function write(call, body, key) {
     const answer = await request(target, `rpc/${call}`, WRITE_TIMEOUT_MS, init);
     if (!isUndecided(answer) || attempt === WRITE_ATTEMPTS) return answer;
     passOver(target);
-    await sleep(attempt * 100);
+    if (retryTokens < 1) return answer;
+    retryTokens -= 1;
+    let pauseMs = attempt * 70;
+    if (answer.status === 429) pauseMs = 1000; // The service's Retry-After.
+    await sleep(pauseMs * (1 + Math.random()));
   }
 }
