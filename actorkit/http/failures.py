@@ -37,7 +37,8 @@ def problem_of(error: Exception, where: str, statuses: Mapping[str, int], *, wro
 def encode_problem(problem: Problem, where: str) -> bytes:
     """Return the body. Details that JSON has no form for, such as a dict with boolean keys, are logged as lost."""
     try:
-        problem.members = with_named_floats(problem.members)
+        if problem.members:  # A refusal has none, and must be cheap.
+            problem.members = with_named_floats(problem.members)
         return without_sealed(problem.json())
     except (TypeError, ValueError) as error:
         if problem.members:
