@@ -13,10 +13,10 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 
-import psutil
+import psutil  # type: ignore[import-untyped]
 
 PERIOD_S = 0.02
 POLL_S = 0.002
@@ -66,7 +66,7 @@ class _Child:
 
 def _supervise(cores: float) -> None:
     """Limit each process whose id arrives on the standard input, until that ends."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     children: list[_Child] = []
     with open(0, "rb", buffering=0) as pids:
         try:
@@ -89,7 +89,7 @@ def _supervise(cores: float) -> None:
 
 
 @contextmanager
-def cpu_quota(cores: float) -> Iterator[Callable[[int], None]]:
+def cpu_quota(cores: float) -> Generator[Callable[[int], None]]:
     """Yield a function that limits a child process, by its id, to ``cores`` until the block ends."""
     command = [sys.executable, "-I", __file__, str(cores)]
     # In a session of its own, the supervisor outlives a signal to the whole process group.

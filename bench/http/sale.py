@@ -321,7 +321,7 @@ class Sale:
             figures["activated_s"] = time.monotonic() - began_s
             # A member that was only killed would delay the next cold start by its lease.
             await asyncio.gather(*(process.tell("stop") for process in processes))
-        pools = {}
+        pools: dict[str, tuple[int, int]] = {}
         for share, answers in zip(shares, found, strict=True):
             pools |= dict(zip(share, map(tuple, answers), strict=True))
         self._differ(f"the journal ({name})", self._load.ledger.differences(pools))

@@ -140,12 +140,12 @@ class Load:
     async def finish(self) -> list[str]:
         """Await the requests in flight, look up each write whose outcome is unknown, and return the problems."""
         await self.drain()
-        problems = []
+        problems: list[str] = []
         if self._errors:
             problems.append(f"{len(self._errors):,} calls went wrong. The first: {self._errors[0]}")
 
         async def look_up(write: Write) -> None:
-            done = []
+            done: list[bool] = []
             for pool in write.pools:
                 answer = await self._insist(get(f"/rpc/reservations/{pool}~{write.reservation}"), (200, 404))
                 is_held = b'"status":"held"' in answer.body
@@ -160,7 +160,7 @@ class Load:
 
     async def view_of(self, backend: Backend) -> dict[str, tuple[int, int]]:
         """The remaining units and the version of each pool in one node's view."""
-        shown = {}
+        shown: dict[str, tuple[int, int]] = {}
         for region in ("other", *(f"h{hotel}" for hotel in range(self._hotels))):
             answer = await backend.send(post("/rpc/availability", {"region": region, "limit": 10_000}))
             if answer.status == 500:

@@ -3,11 +3,13 @@
 import asyncio
 import inspect
 import time
+from collections.abc import Callable
+from typing import Any
 
 PATIENCE_S = 100
 
 
-async def until(condition, what="", *, within_s=PATIENCE_S):
+async def until(condition: Callable[[], Any], what: str = "", *, within_s: float = PATIENCE_S) -> Any:
     """Return the first true result of ``condition``, which may be async. Time passes, real or virtual."""
     pause_s = 0.002
     try:
