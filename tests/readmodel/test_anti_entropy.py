@@ -401,15 +401,13 @@ def test_strangers_are_not_listened_to() -> None:
         assert node.core.take("stranger", message, 5.0) == []
 
 
-def slow_join(*, strain=0.0):
+def slow_join():
     """Return how long a distant node copies its views, and how many updates it receives."""
     village = started(Village(1, nodes=2, shards=64, settings=ReadModelSettings(batch_bytes=200)))
     for number in range(4 * village.shards):
         village.commit(number % village.shards, f"pool/availability/p{number}")
     village.run(1.0)
     village.delay_s = (0.08, 0.09)
-    for node in village.nodes:
-        node.core.strain = strain
     joining = village.join()
     took_s = village.run(200.0, until=lambda: not joining.catalog.uncovered)
     village.run(30.0)
@@ -421,9 +419,3 @@ def test_a_long_copy_gets_each_shard_once():
     took_s, updates = slow_join()
     assert took_s > ReadModelSettings().answer_timeout_s
     assert updates == 64
-
-
-def test_a_node_whose_calls_are_slow_pauses_between_whole_documents():
-    usual_s, _ = slow_join()
-    strained_s, _ = slow_join(strain=1.0)
-    assert 2 * usual_s < strained_s < 6 * usual_s

@@ -7,11 +7,10 @@ besides, the network may swallow or repeat any of them without telling.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from random import Random
 from typing import Any
 
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Pause, Prepare, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Prepare, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.messages import Message, Updates
 from actorkit.readmodel.settings import ReadModelSettings
@@ -64,12 +63,6 @@ class Node:
                 self.refused.append(effect.why)
             elif isinstance(effect, Prepare):
                 self.core.prepare(effect.address, self.village.now_s)
-            elif isinstance(effect, Pause):
-                self.village.later(effect.for_s, partial(self.resume, effect.address))
-
-    def resume(self, address: str) -> None:
-        if self.alive:
-            self.do(self.core.resume(address, self.village.now_s))
 
     def flush_later(self) -> None:
         if not self.flushing:
