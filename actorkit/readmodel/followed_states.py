@@ -1,4 +1,4 @@
-"""The states of long entities whose values this node computes, while a node of another release owns them.
+"""The states of entities whose values this node computes, while a node of another release owns them.
 
 A busy entity changes between any two passes over its shard's log, and its owner's snapshots may be useless here. With
 its state at hand, a pass costs only the new events. This module does no I/O.
@@ -35,6 +35,17 @@ class FollowedStates:
 
     def __contains__(self, stream: str) -> bool:
         return stream in self._kept
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether to add the state of a short entity. A fill brings all of those, so they get half of the room."""
+        return self._used_bytes < self._max_bytes / 2
+
+    def sequence(self, stream: str) -> int:
+        """Return the version of a kept state, or 0 if there is none."""
+        if stream not in self._kept:
+            return 0
+        return self._kept[stream].recovery.sequence
 
     def take(self, stream: str) -> Recovery | None:
         """Remove and return a state. A replay changes it in place, so no second one may get it."""

@@ -2,6 +2,9 @@
 
 Live entities can publish at the same time, because their newer values win by version. An entity whose events or code
 are faulty is logged, counted and left out, because no retry can help. An entity without events is not shown.
+
+An entity whose owner lacks a view is replayed once. Its state is then kept, and takes its next events straight from the
+shard's log. Whenever that fails, a replay takes over.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from actorkit.journal.archive.log import NeedsArchive, SegmentUnreadable, withou
 from actorkit.journal.partitioned.groups import in_partition
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import ScannedStream
+from actorkit.journal.records import EventPage, ScannedStream, StoredEvent
 from actorkit.persistence.activation import FOLDED_AT_ONCE, SHORT_EVENTS
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import actor_with
@@ -52,7 +55,7 @@ class ReadViews(Protocol):
         ...
 
     def follows(self, stream: str) -> bool:
-        """Return whether the entity is replayed after each change, because its owner lacks some views."""
+        """Return whether the entity is computed here after each change, because its owner lacks one of its views."""
         ...
 
     def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
@@ -123,31 +126,83 @@ class JournalReader:
     async def newest_in_logs(self, ranges: Mapping[int, tuple[int, int]]) -> dict[str, int]:
         """Return the entities with views that have events in these ranges of the logs, each with its last version."""
         newest: dict[str, int] = {}
+        await self._read_logs(ranges, newest, applies=False)
+        return newest
+
+    async def follow_logs(self, ranges: Mapping[int, tuple[int, int]]) -> dict[str, int]:
+        """Like ``newest_in_logs``, but also apply the events to the kept states, and publish their values."""
+        newest: dict[str, int] = {}
+        await self._read_logs(ranges, newest, applies=True)
+        # Only now, because a page can end between the events of one command.
+        kept = [stream for stream in newest if stream in self._followed]
+        for number, stream in enumerate(kept, 1):
+            if number % FOLDED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            if self._followed.sequence(stream) == newest[stream]:
+                self._publish_kept(stream)
+        return newest
+
+    async def _read_logs(self, ranges: Mapping[int, tuple[int, int]], newest: dict[str, int], *, applies: bool) -> None:
+        async def take(records: Iterable[Recorded]) -> None:
+            new: dict[str, list[StoredEvent]] = {}
+            for record in records:
+                if not record.sequence or record.stream.partition("/")[0] not in self._types:
+                    continue
+                newest[record.stream] = record.sequence
+                # A page can reach past the head, where the log has holes.
+                if applies and record.stream in self._followed and record.position <= ranges[record.shard][1]:
+                    event = record.sequence, record.type, record.version, record.payload, record.time_us
+                    new.setdefault(record.stream, []).append(event)
+            for number, (stream, events) in enumerate(new.items(), 1):
+                if number % FOLDED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
+                self._apply(stream, events)
+
         group: dict[int, tuple[int, int]] = {}
         room = _RECORDS_AT_ONCE
         for shard, (after, head) in ranges.items():
             while head - after > _RECORDS_AT_ONCE:
                 records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
-                self._note_newest(records, newest)
+                await take(records)
                 if len(records) == _RECORDS_AT_ONCE:
                     after = records[-1].position
                 else:
                     after = head
             if head - after > room:
-                self._note_newest(await self._store.read_logs(group), newest)
+                await take(await self._store.read_logs(group))
                 group = {}
                 room = _RECORDS_AT_ONCE
             if after < head:
                 group[shard] = after, head
                 room -= head - after
         if group:
-            self._note_newest(await self._store.read_logs(group), newest)
-        return newest
+            await take(await self._store.read_logs(group))
 
-    def _note_newest(self, records: Iterable[Recorded], newest: dict[str, int]) -> None:
-        for record in records:
-            if record.sequence and record.stream.partition("/")[0] in self._types:
-                newest[record.stream] = record.sequence
+    def _apply(self, stream: str, events: Sequence[StoredEvent]) -> None:
+        """Apply those events that continue a kept state. Drop the state if one of them fails."""
+        known = self._followed.sequence(stream)
+        page = EventPage.of([event for event in events if event[0] > known])
+        if not page.sequences or page.sequences[0] != known + 1:
+            return
+        recovery = self._followed.take(stream)
+        if recovery is None:
+            return
+        try:
+            recovery.fold(self._types[stream.partition("/")[0]], stream, page)
+        except (EventError, JournalCorrupt):
+            return  # The replay reports the error, unless a later deletion or checkpoint avoids it.
+        self._followed.keep(stream, recovery)
+
+    def _publish_kept(self, stream: str) -> None:
+        recovery = self._followed.take(stream)
+        if recovery is not None:
+            pid = PersistenceId.parse(stream)
+            self._publish(self._types[pid.type], pid, recovery)
+            self._keep(stream, recovery)
+
+    def _keep(self, stream: str, recovery: Recovery) -> None:
+        if recovery.sequence and not recovery.is_deleted and self._views.follows(stream):
+            self._followed.keep(stream, recovery)
 
     def is_shown(self, stream: str, sequence: int) -> bool:
         """Return whether all views of the entity reflect this version of it."""
@@ -158,8 +213,8 @@ class JournalReader:
     async def read_together(self, streams: Sequence[str]) -> list[str]:
         """Replay the entities with short histories, many in one read. Return the others."""
         size = self._settings.openings_max
-        left = [stream for stream in streams if stream in self._followed]
-        streams = [stream for stream in streams if stream not in self._followed]
+        left = [stream for stream in streams if self._followed.sequence(stream) > SHORT_EVENTS]
+        streams = [stream for stream in streams if self._followed.sequence(stream) <= SHORT_EVENTS]
         groups = [streams[first : first + size] for first in range(0, len(streams), size)]
         for first in range(0, len(groups), _GROUPS_AT_ONCE):
             reads = map(self._read_group, groups[first : first + _GROUPS_AT_ONCE])
@@ -191,6 +246,8 @@ class JournalReader:
                 left.append(stream)
             else:
                 self._publish(entity_type, pid, recovery)
+                if self._followed.has_spare_room or stream in self._followed:
+                    self._keep(stream, recovery)
         return left
 
     async def read_alone(self, stream: str, sequence: int, *, from_archive: bool) -> None:
@@ -241,8 +298,7 @@ class JournalReader:
         else:
             if is_wanted():
                 self._publish(entity_type, pid, recovery)
-                if self._views.follows(stream) and not recovery.is_deleted:
-                    self._followed.keep(stream, recovery)
+                self._keep(stream, recovery)
 
     def _publish(self, entity_type: EntityType, pid: PersistenceId, recovery: Recovery) -> None:
         if recovery.sequence == 0:

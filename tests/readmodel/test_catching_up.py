@@ -23,7 +23,7 @@ class Journal:
         self.go = asyncio.Event()
         self.go.set()
 
-    async def newest_in_logs(self, ranges: Mapping[int, tuple[int, int]]) -> dict[str, int]:
+    async def follow_logs(self, ranges: Mapping[int, tuple[int, int]]) -> dict[str, int]:
         await self._may_fail()
         self.logs += [(shard, after) for shard, (after, _) in ranges.items()]
         return {}

@@ -8,7 +8,6 @@ from unittest.mock import patch
 import pytest
 
 from actorkit import SystemSettings
-from actorkit.load.background import Strain
 from actorkit.readmodel import catching_up, journal_reader, replicator
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings
@@ -149,7 +148,8 @@ async def test_following_a_long_entity_of_another_release_costs_only_its_new_eve
             await asyncio.sleep(1)
             assert shown(cluster.node("node-1"))["i0"] == units
             assert shown(new, ItemInTenths.units)["i0"] == 10 * units
-    assert counts["records"] - counts["log_records"] == 10
+    assert counts["log_records"] == 10
+    assert counts["records"] == 10
 
 
 async def test_a_node_that_cannot_follow_keeps_its_last_value_and_reports_its_age(simulated_cluster):
@@ -343,13 +343,12 @@ async def test_a_joining_node_gets_no_shards_during_a_long_second_pass(simulated
     await settled(cluster)
 
 
-async def test_slightly_slow_calls_hardly_delay_the_copy_of_the_views(simulated_cluster, monkeypatch):
+async def test_a_copy_of_the_views_in_many_batches_has_no_pauses(simulated_cluster):
     settings = SystemSettings(readmodel=ReadModelSettings(batch_bytes=1024))
     cluster = await simulated_cluster(Item, nodes=2, shards=16, settings=settings)
     await settled(cluster)
     await stop(cluster, "node-2")
     await stock_all(cluster, [f"{number:0>100}" for number in range(200)])
-    monkeypatch.setattr(Strain, "own_level", 0.1)
     await asyncio.sleep(5)
     began_s = shop.now()
     node = await start(cluster, "node-2")

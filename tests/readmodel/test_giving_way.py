@@ -1,4 +1,4 @@
-"""A fill leaves a serving node's time to its calls."""
+"""A fill leaves a busy node's time to its calls."""
 
 import asyncio
 import selectors
@@ -10,7 +10,8 @@ from actorkit.readmodel.catching_up import CatchingUp, Goal
 
 pytestmark = pytest.mark.thorough
 
-PAGES = 100
+PAGES = 20
+PAGE_TURNS = 100
 
 
 class Turns(selectors.SelectSelector):
@@ -26,8 +27,8 @@ class Turns(selectors.SelectSelector):
         return []
 
 
-def turns_of_a_fill(turn_s, *, is_serving):
-    """Return how long a fill lasts, in turns. Reading a page takes one."""
+def turns_of_a_fill(turn_s):
+    """Return how long a fill lasts, in turns."""
     turns = Turns(turn_s)
 
     class Loop(asyncio.SelectorEventLoop):
@@ -35,7 +36,8 @@ def turns_of_a_fill(turn_s, *, is_serving):
             return turns.now_s
 
     async def read_together(streams):
-        await asyncio.sleep(0)
+        for _ in range(PAGE_TURNS):
+            await asyncio.sleep(0)
         return []
 
     async def scan(type, is_wanted, read):
@@ -45,7 +47,7 @@ def turns_of_a_fill(turn_s, *, is_serving):
 
     async def fill():
         reader = SimpleNamespace(scan=scan, read_together=read_together)
-        catching_up = CatchingUp(reader, shards=1, alone_max=1, fatal=pytest.fail, is_serving=lambda: is_serving)
+        catching_up = CatchingUp(reader, shards=1, alone_max=1, fatal=pytest.fail)
         reached = asyncio.Event()
         catching_up.read_shard(0, Goal(1, lambda: {"pool/free/": None}, reached.set))
         await reached.wait()
@@ -55,14 +57,13 @@ def turns_of_a_fill(turn_s, *, is_serving):
         return runner.run(fill())
 
 
-def test_a_node_that_does_not_serve_yet_fills_without_a_pause():
-    assert turns_of_a_fill(0.01, is_serving=False) < 1.1 * PAGES
+def test_an_idle_node_fills_almost_without_a_pause():
+    assert turns_of_a_fill(0.0002) < 1.1 * PAGES * PAGE_TURNS
 
 
-@pytest.mark.parametrize("turn_s", [0.0001, 0.01])
-def test_the_pauses_of_a_serving_node_are_as_long_as_it_is_busy(turn_s):
-    assert 40 * PAGES < turns_of_a_fill(turn_s, is_serving=True) < 60 * PAGES
+def test_a_busy_node_gives_a_fill_a_fifth_of_its_time():
+    assert 4.5 * PAGES * PAGE_TURNS < turns_of_a_fill(0.01) < 5.5 * PAGES * PAGE_TURNS
 
 
 def test_an_overloaded_node_still_makes_progress():
-    assert turns_of_a_fill(1.0, is_serving=True) < 6 * PAGES
+    assert turns_of_a_fill(1.0) < 1.1 * PAGES * PAGE_TURNS
