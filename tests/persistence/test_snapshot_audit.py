@@ -10,6 +10,8 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, published, query
 from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence import recovery
+from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import ActorSystems
 
@@ -207,3 +209,20 @@ def test_a_state_whose_result_depends_on_the_order_of_a_set_gets_no_snapshot():
     assert before == after == view
     assert snapshots == [0] * 3
     assert set(warnings) == {"entity.set_order", "entity.no_snapshot"}
+
+
+def test_the_audit_applies_a_page_of_large_events_in_slices(monkeypatch):
+    pages = []
+    fold = Recovery.fold
+
+    def noted(self, entity_type, stream, page):
+        if asyncio.current_task().get_name() == "actorkit.snapshot-audit":
+            pages.append(len(page.sequences))
+        fold(self, entity_type, stream, page)
+
+    monkeypatch.setattr(Recovery, "fold", noted)
+    monkeypatch.setattr(recovery, "_SLICE_BYTES", 1)
+    *_, warnings = restarted(Merchant)
+    assert warnings == []
+    assert len(pages) >= 15
+    assert max(pages) == 1
