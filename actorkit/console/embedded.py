@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Any, Protocol
 
+from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.cluster.member import Member
 from actorkit.console.app import Console
+from actorkit.console.rendering import templates
 from actorkit.console.source import Client, Host
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
@@ -32,6 +34,12 @@ class Node(Client, Protocol):
 
 
 def console_of(node: Node, activity: ActivityRecorder, *, read_only: bool) -> Console:
+    """Create the console, and load all that its pages need. It is slow, and does not use the event loop."""
+    for name in BUILT_IN_TYPES:
+        _ = BUILT_IN_TYPES[name]  # Imports its class.
+    for name in templates().list_templates():
+        templates().get_template(name)
+
     async def members() -> Sequence[Member]:
         return node.members
 

@@ -50,9 +50,9 @@ class Header(NamedTuple):
 
 
 def check_installed() -> None:
-    """Raises ``ConfigurationError`` without the extra."""
+    """Load the cipher, so that no call waits for that. Raises ``ConfigurationError`` without the extra."""
     try:
-        import cryptography  # noqa: F401 # pyright: ignore[reportUnusedImport]
+        import cryptography.hazmat.primitives.ciphers.aead  # noqa: F401 # pyright: ignore[reportUnusedImport]
     except ModuleNotFoundError as error:
         raise ConfigurationError(missing_package("A Vault", "cryptography", extra="erasure")) from error
 

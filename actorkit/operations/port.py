@@ -76,12 +76,13 @@ class OperationsPort:
     def __init__(
         self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None, access: Access = "local"
     ) -> None:
-        """Called by the task that starts the node, once its store is open. ``console`` is called at the first request
-        for the web console."""
+        """Called by the task that starts the node, once its store is open. ``console`` is called in a thread, at the
+        first request for the web console."""
         self._node_is_started = False
         self._activity = ActivityRecorder(node)
         self._make_console = console
         self._console: Handler | None = None
+        self._making_console = asyncio.Lock()
         self._node = node
         self._tasks = Tasks("actorkit.drain", log_crash)
         self._draining: asyncio.Task[None] | None = None
@@ -186,9 +187,12 @@ class OperationsPort:
         return _json(self._activity.after(int(after[:18]) if after.isascii() and after.isdigit() else 0))
 
     async def _console_page(self, request: web.Request) -> web.StreamResponse:
-        if self._console is None:
-            assert self._make_console is not None
-            self._console = self._make_console(self._activity)
+        async with self._making_console:
+            if self._console is None:
+                assert self._make_console is not None
+                # Its imports and templates take most of a second, which no call should wait for.
+                loop = asyncio.get_running_loop()
+                self._console = await loop.run_in_executor(self._encoders, self._make_console, self._activity)
         return await self._console(request)
 
     async def _entities(self, request: web.Request) -> web.Response:

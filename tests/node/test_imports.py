@@ -71,6 +71,40 @@ async def main():
 asyncio.run(main())
 """
 
+VISIT_A_NODE = """
+import asyncio, json, sys, threading
+import aiohttp
+from actorkit import ActorSystem
+from actorkit.operations.access import operator_token
+
+PAGES = "/ /runs /cluster /entities /schedules /dead-letters /projections /limits /workers /sign-in".split()
+on_the_loop = []
+
+def note(event, arguments):
+    if threading.current_thread() is threading.main_thread():
+        if event == "import":
+            on_the_loop.append(arguments[0])
+        elif event == "compile":
+            on_the_loop.append(str(arguments[1]))
+
+async def main():
+    async with ActorSystem("sqlite:///j.db", shards=1, operations="127.0.0.1:0") as system:
+        root = system.console_url.removesuffix("/console")
+        headers = {"Authorization": f"Bearer {operator_token(system.store.secret)}"}
+        async with aiohttp.ClientSession(root, headers=headers, raise_for_status=True) as session:
+            async def get(path):
+                async with session.get(path) as response:
+                    await response.read()
+
+            sys.addaudithook(note)
+            await asyncio.gather(get("/console"), get("/console/static/console.css"))
+            for path in ["/metrics", "/cluster/members", "/cluster/shards", *(f"/console{page}" for page in PAGES)]:
+                await get(path)
+            print(json.dumps(on_the_loop))
+
+asyncio.run(main())
+"""
+
 
 def modules_printed_by(program, directory, *arguments):
     output = subprocess.check_output([sys.executable, "-c", program, *arguments], cwd=directory, text=True)
@@ -87,6 +121,17 @@ def test_declaring_an_entity_and_showing_the_help_load_no_runtime(tmp_path):
 def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
     loaded = modules_printed_by(RUN_A_NODE, tmp_path, "sqlite:///j.db", "127.0.0.1:0", "since the start")
     assert loaded & (SLOW | RUNTIME) == set()
+
+
+@pytest.mark.slow
+def test_a_first_visit_of_the_console_imports_and_compiles_nothing_on_the_loop(tmp_path):
+    assert modules_printed_by(VISIT_A_NODE, tmp_path) == set()
+
+
+@pytest.mark.slow
+def test_a_node_of_a_program_with_pools_loads_their_entity_before_it_serves(tmp_path):
+    program = f"import actorkit.workers{RUN_A_NODE}"
+    assert "actorkit.workers.entity" in modules_printed_by(program, tmp_path, "memory://", "", "all")
 
 
 @pytest.mark.slow
