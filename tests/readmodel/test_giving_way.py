@@ -1,4 +1,4 @@
-"""A fill leaves a busy node's time to its calls."""
+"""A fill leaves a serving node's time to its calls."""
 
 import asyncio
 import selectors
@@ -27,7 +27,7 @@ class Turns(selectors.SelectSelector):
         return []
 
 
-def turns_of_a_fill(turn_s):
+def turns_of_a_fill(turn_s, *, is_serving=True):
     """Return how long a fill lasts, in turns."""
     turns = Turns(turn_s)
 
@@ -47,7 +47,7 @@ def turns_of_a_fill(turn_s):
 
     async def fill():
         reader = SimpleNamespace(scan=scan, read_together=read_together)
-        catching_up = CatchingUp(reader, shards=1, alone_max=1, fatal=pytest.fail)
+        catching_up = CatchingUp(reader, shards=1, alone_max=1, fatal=pytest.fail, is_serving=lambda: is_serving)
         reached = asyncio.Event()
         catching_up.read_shard(0, Goal(1, lambda: {"pool/free/": None}, reached.set))
         await reached.wait()
@@ -55,6 +55,10 @@ def turns_of_a_fill(turn_s):
 
     with asyncio.Runner(loop_factory=lambda: Loop(turns)) as runner:
         return runner.run(fill())
+
+
+def test_a_node_that_does_not_serve_yet_fills_without_a_pause():
+    assert turns_of_a_fill(0.01, is_serving=False) < 1.1 * PAGES * PAGE_TURNS
 
 
 def test_an_idle_node_fills_almost_without_a_pause():
