@@ -193,6 +193,7 @@ class OperationsPort:
                 # Its imports and templates take most of a second, which no call should wait for.
                 loop = asyncio.get_running_loop()
                 self._console = await loop.run_in_executor(self._encoders, self._make_console, self._activity)
+        assert self._console is not None
         return await self._console(request)
 
     async def _entities(self, request: web.Request) -> web.Response:
