@@ -80,6 +80,8 @@ class Checks:
         """Raise ``DeclarationError`` now if a check cannot be applied."""
         if not self.is_empty:
             self._objects.adapter(self._root)
+            # The first request must not wait for the import.
+            _ = self._json
 
     @cached_property
     def _objects(self) -> ForObjects:
