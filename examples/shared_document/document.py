@@ -21,11 +21,10 @@ class Document(ShardedActor, name="document", idle=timedelta(minutes=5)):
     async def edit(self, update: bytes) -> None:
         """Returns once the edit is saved."""
         await self._catch_up()
-        if sum(map(len, self.saved)) + len(update) > DOCUMENT_MAX_BYTES:
-            raise Rejected(f"The document would exceed {DOCUMENT_MAX_BYTES:,} bytes.")
         try:
-            self.doc.apply_update(update)
-            await self.log.append(update)
+            if self._apply(update):
+                self._check_size(update)
+                await self.log.append(update)
         except ValueError as error:
             self._forget()
             raise Rejected("This is not a Yjs update.") from error
@@ -50,6 +49,21 @@ class Document(ShardedActor, name="document", idle=timedelta(minutes=5)):
         await self._catch_up()
         return str(self.doc.get("text", type=pycrdt.Text))
 
+    def _apply(self, update: bytes) -> bool:
+        """Returns False if the update changes nothing. At each connect, a client repeats all deletions."""
+        state_vector = self.doc.get_state()
+        self.doc.apply_update(update)
+        if self.doc.get_state() != state_vector:
+            return True
+        # The state vector shows neither deletions nor edits that wait for an earlier edit.
+        return pycrdt.merge_updates(*self.saved, update) != pycrdt.merge_updates(*self.saved)
+
+    def _check_size(self, update: bytes) -> None:
+        # Updates may overlap, so their sum only tells when the merged size is worth computing.
+        may_exceed = sum(map(len, self.saved)) + len(update) > DOCUMENT_MAX_BYTES
+        if may_exceed and len(pycrdt.merge_updates(*self.saved, update)) > DOCUMENT_MAX_BYTES:
+            raise Rejected(f"The document would exceed {DOCUMENT_MAX_BYTES:,} bytes.")
+
     def _forget(self) -> None:
         self.doc = pycrdt.Doc[pycrdt.Text]()
         self.saved: list[bytes] = []
@@ -61,6 +75,7 @@ class Document(ShardedActor, name="document", idle=timedelta(minutes=5)):
             self.doc.apply_update(update)
             self.saved.append(update)
             self.seen = number
-        if len(self.saved) > MERGE_AFTER_EDITS:
+        is_large = len(self.saved) > 1 and sum(map(len, self.saved)) > DOCUMENT_MAX_BYTES
+        if is_large or len(self.saved) > MERGE_AFTER_EDITS:
             self.saved = [pycrdt.merge_updates(*self.saved)]
             await self.log.merge(self.saved[0], self.seen)

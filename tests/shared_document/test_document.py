@@ -64,6 +64,45 @@ async def test_bad_and_oversized_edits_are_rejected_and_change_nothing(actor_sys
     assert await document.text() == "kept"
 
 
+async def test_visitors_store_nothing_and_can_open_a_full_document(actor_system):
+    system = await actor_system(Document, EditLog)
+    document = system.get(Document, "notes")
+    log = system.get(EditLog, "notes")
+    await Editor(9).sync(document)
+    assert await log.newest() == 0
+    for number in (1, 70_000, 3, 2**31):
+        author = Editor(number)
+        await author.sync(document)
+        author.type("abcdefghij" * 30)
+        await author.sync(document)
+        for place in range(200, 0, -10):
+            del author.text[place]
+        await author.sync(document)
+    assert await document.text() == str(author.text)
+    saved = pycrdt.merge_updates(*(await log.after(0)).values())
+    await document.edit(author.type("x" * (DOCUMENT_MAX_BYTES - len(saved) - 50)))
+    await document.text()
+    version = await log.newest()
+    for visitor in (author, Editor(4), Editor(5), author):
+        await visitor.sync(document)
+    assert await log.newest() == version
+    with pytest.raises(Rejected, match="exceed"):
+        await document.edit(author.type("x" * 100))
+
+
+async def test_overlapping_edits_count_once(actor_system):
+    system = await actor_system(Document, EditLog)
+    document = system.get(Document, "notes")
+    ann = Editor(1)
+    ann.type("x" * (DOCUMENT_MAX_BYTES // 3))
+    for _ in range(10):
+        ann.type("more")
+        await document.edit(ann.doc.get_update())
+    assert await document.text() == str(ann.text)
+    saved = await system.get(EditLog, "notes").after(0)
+    assert sum(map(len, saved.values())) <= DOCUMENT_MAX_BYTES
+
+
 @pytest.mark.thorough
 async def test_no_edit_is_lost_in_a_swarm_of_faults(simulated_cluster):
     cluster = await simulated_cluster(Document, EditLog, nodes=3, swarm_s=20.0)
