@@ -54,7 +54,7 @@ class Decider(Protocol):
     sequence: int
     checks: ChangeChecks | None
     stored_at: int
-    """For a ``StateActor``: the version of its last stored state, or -1."""
+    """For a ``StateActor``: the last version whose record holds the whole state, or -1."""
     newer_fields: Any
     """For a ``StateActor``: the ``NewerFields`` of its stored state, or ``None``."""
 

@@ -46,6 +46,11 @@ class NewerFields(msgspec.Struct, frozen=True):
                     f"A newer release has stored fields inside {where}.{name} that this release does not know, and "
                     "changing it here would lose them. Deploy the newer release on this node"
                 )
+        return self.put_back(payload)
+
+    def put_back(self, payload: bytes) -> bytes:
+        """Like ``added_to``, for a state that no command has changed."""
+        fields = _split(payload)
         for name, stored in self.stored.items():
             fields[name] = msgspec.Raw(stored)
         return _join(fields)
@@ -58,8 +63,6 @@ def find_newer_fields(
 
     ``declared`` has the class's stored names, each with its type if that describes this ``version``.
     """
-    if stored == rewritten:
-        return None
     ours = _split(rewritten)
     newer = NewerFields(version, {}, {})
     for name, raw in _split(stored).items():

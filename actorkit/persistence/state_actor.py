@@ -36,7 +36,7 @@ class StateActor(PersistentActor[S, Never]):
     __state_index__: ClassVar[int] = 0
     """For a generic class: which of its type parameters is the state."""
     __emptied__ = b""
-    """The encoded state after the last ``delete``. A default factory may give another value each time."""
+    """The encoded state after the running handler's last ``delete``. A default factory may vary it."""
 
     def __init_subclass__(cls, *, name: str | None = None, version: int = 1, **kwargs: Any) -> None:
         if "keep_deleted" in kwargs:

@@ -8,7 +8,7 @@ class without fields, which only carries that version, the upcasters and the dow
 from __future__ import annotations
 
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import Any, Final
@@ -79,7 +79,7 @@ class StateType(EntityType):
         info: Any = info_of(state)
         self._field_types: dict[str, Any] = {each.encode_name: each.type for each in info.fields}
         try:
-            self._defaults, _ = self.state_encoding.store(state(), state.__qualname__)
+            self.state_encoding.store(state(), state.__qualname__)
         except TypeError as error:
             raise DeclarationError(
                 f"The defaults of {state.__qualname__} cannot be stored: {error}. Correct the default or its type."
@@ -103,11 +103,13 @@ class StateType(EntityType):
             entity = decision.entity
             before = encode(entity.state)
             newer_fields = entity.newer_fields
+            # A deletion by an earlier call of the same transaction is not this handler's.
+            actor.__emptied__ = b""
             try:
                 reply = invoke(actor, *args)
                 if not writes:
                     self._check_unchanged(entity.state, before, decision.call.handler.signature.where)
-                elif self._store_if_changed(decision, before, actor.__emptied__):
+                elif self._store_if_needed(decision, before, actor.__emptied__):
                     return reply
             except BaseException:
                 entity.state = decode(before)
@@ -121,10 +123,11 @@ class StateType(EntityType):
 
         return run
 
-    def _store_if_changed(self, decision: Decision, before: bytes, emptied: bytes) -> bool:
-        """Add the state's record to a command that needs one. Return False if the state is still ``before``.
+    def _store_if_needed(self, decision: Decision, before: bytes, emptied: bytes) -> bool:
+        """Add the state's record to a command that needs one. Return False if the journal has this state already.
 
-        ``emptied`` is the state as the last deletion has left it.
+        An unchanged state is not enough for that. Its defaults come from this release, and another may have others.
+        ``emptied`` is the state as this handler's last deletion has left it, if there was one.
         """
         entity = decision.entity
         events = decision.events
@@ -135,15 +138,13 @@ class StateType(EntityType):
         except _UNENCODABLE:
             # The full check below names the field.
             data = b""
-        if events and events[-1] is DELETED:
-            if data == emptied:
-                entity.state = encoding.decode(data)
-                return True
-        elif data == before and (events or not (decision.sends or decision.reminders)):
-            # A command that only sends stores the state too. Retention could not remove a record of another kind.
-            is_stored = entity.stored_at == entity.sequence
-            if is_stored or self._is_default(data):
-                return False
+        if emptied and data == emptied:
+            entity.state = encoding.decode(data)
+            return True
+        is_stored = data == before and entity.stored_at == entity.sequence
+        # A command that only sends stores the state too. Retention could not remove a record of another kind.
+        if is_stored and (events or not (decision.sends or decision.reminders)):
+            return False
         if len(data) > STATE_MAX_BYTES:
             raise self._too_large(len(data))
         try:
@@ -171,11 +172,6 @@ class StateType(EntityType):
         # This mark is enough for readers to expect gaps. The mark "retention" would cost each new run a read.
         decision.attach(StartsStream(entity.sequence, deletes, feature="deletion", fails_without_feature=True))
         return True
-
-    def _is_default(self, data: bytes) -> bool:
-        """Return False if a default factory such as ``uuid4`` has made a value that no activation would make again."""
-        decode = self.state_encoding.decode
-        return data == self._defaults or find_difference(decode(data), decode(self._defaults)) is None
 
     def _too_large(self, size_bytes: int) -> ValueTooLarge:
         return ValueTooLarge(
@@ -251,10 +247,15 @@ class StateType(EntityType):
         plain.overwrite(state, decoded)
         return 1
 
-    def newer_fields(self, state: State, record: NewEvent) -> NewerFields | None:
-        """Return what the stored record of ``state`` holds beyond this release's class, if anything."""
+    def compare(self, state: State, record: NewEvent) -> tuple[NewerFields | None, bool]:
+        """Compare a recovered state with its record.
+
+        Return what the record holds beyond this release's class, and whether it holds the whole state. It does not if
+        a part comes from the default of an ``added`` field, from ``__post_init__`` or from an upcaster.
+        """
         if record.type != STATE_RECORD:
-            return None
+            return None, False
+        stored = bytes(record.payload)
         rewritten = self.state_encoding.encode(state)
         declared = self._field_types
         if record.version != self.record.event_version:
@@ -262,20 +263,25 @@ class StateType(EntityType):
             downcaster = self.record.event_downcaster
             if downcaster is None or downcaster[0] != record.version:
                 # The upcasters have decided which fields remain.
-                return None
+                return None, False
             try:
                 _, rewritten = self._lowered(state, rewritten)
             except DeclarationError:
                 # A command that stores this state reports the error.
-                return None
-        return find_newer_fields(record.version, bytes(record.payload), rewritten, declared)
+                return None, False
+        if stored == rewritten:
+            return None, True
+        newer = find_newer_fields(record.version, stored, rewritten, declared)
+        if newer is not None:
+            rewritten = newer.put_back(rewritten)
+        # Only the order may differ: that of the fields, and of a set's elements.
+        return newer, len(stored) == len(rewritten) and Counter(stored) == Counter(rewritten)
 
 
 def _renew_instance(entity: Any) -> None:
     """Replace an instance that has attributes. They may refer to the old state object, where a change would be lost."""
     actor = entity.entity_type.cls()
     actor.attach(entity)
-    actor.__emptied__ = entity.actor.__emptied__
     entity.actor = actor
 
 

@@ -1,8 +1,11 @@
 """A program whose state class differs between releases, and a node that runs them."""
 
 PROGRAM = """
+import itertools
 import msgspec
 from actorkit import State, StateActor, added, command, downcasts, field, published, query, upcasts
+
+fresh = itertools.count().__next__
 
 class Address(msgspec.Struct):
     city: str = ""

@@ -49,15 +49,18 @@ async def test_the_state_is_durable_before_the_reply(actor_system):
     assert await system.get(Counter, "a").read() == Count(3)
 
 
-async def test_a_command_that_changes_nothing_stores_nothing(actor_system):
+async def test_a_command_that_leaves_the_stored_state_stores_nothing(actor_system):
     system = await actor_system(Counter)
     counter = system.get(Counter, "a")
-    await counter.add(0)
+    await counter.read()
     assert await versions(system.store, "a") == []
+    await counter.add(0)
+    await counter.add(0)
+    assert await versions(system.store, "a") == [1]
     await counter.add(1)
     await counter.add(0)
     await counter.replace(1)
-    assert await versions(system.store, "a") == [1]
+    assert await versions(system.store, "a") == [1, 2]
 
 
 async def test_a_rejection_or_an_exception_undoes_the_change_without_a_recovery(actor_system):
@@ -168,7 +171,7 @@ async def test_a_transaction_commits_or_aborts_both_kinds_of_entity(actor_system
     with pytest.raises(HandlerFailed):
         await system.atomically(a.add(1), b.add(1), b.crash(deletes=True))
     assert await system.atomically(a.read(), b.read(), ledger.add(0)) == (Count(6), Count(3), 2)
-    await system.atomically(a.close(), a.add(0), b.close(), b.add(1))
+    await system.atomically(a.close(), a.add(0), a.close(), a.close(), b.close(), b.add(1))
     system = await restarted(actor_system, system, Counter, Ledger)
     view = system.view(Counter.total)
     await view.caught_up()

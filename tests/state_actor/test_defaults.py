@@ -1,4 +1,4 @@
-"""An entity that is not stored has the defaults of its state class."""
+"""A command stores the state that it has seen, even the parts that came from defaults."""
 
 from uuid import UUID, uuid4
 
@@ -54,6 +54,6 @@ async def test_a_generated_default_that_a_command_has_seen_is_durable(actor_syst
 
 
 def test_given_runs_a_command_that_changes_nothing():
-    given(Counter).when(lambda counter: counter.add(0)).and_when(lambda counter: counter.current_version()).replies(0)
+    given(Counter).when(lambda counter: counter.add(0)).and_when(lambda counter: counter.current_version()).replies(1)
     stored = given(Counter, Count(2)).when(lambda counter: counter.add(0))
     stored.and_when(lambda counter: counter.current_version()).replies(1)

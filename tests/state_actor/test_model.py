@@ -26,6 +26,7 @@ STEPS = st.one_of(
     st.tuples(st.just("together"), st.lists(CALLS, min_size=1, max_size=4)),
     st.tuples(st.just("atomically"), st.lists(CALLS, min_size=1, max_size=4)),
     st.tuples(st.just("keyed"), st.sampled_from([("a", "add", 2), ("b", "add", -2), ("a", "close", 0)])),
+    st.tuples(st.just("keyed transaction"), st.sampled_from([1, 2, -1])),
     st.tuples(st.just("fault"), st.sampled_from([BatchFault.UNCERTAIN_LOST, BatchFault.UNCERTAIN_STORED])),
     st.tuples(st.sampled_from(["restart", "pause"]), st.none()),
 )
@@ -64,9 +65,8 @@ def apply(model, id, name, n):
     else:
         model.pop(id, None)
         reply = before
-        before = Count()
         after = Count(max(n, 0))
-    if after != before:
+    if name != "close" or after != Count():
         model[id] = after
     return reply
 
@@ -106,6 +106,12 @@ async def compare(systems, steps):
             if what not in by_key:
                 by_key[what] = apply(model, *what)
             assert await outcome(call_of(system, *what, key=repr(what))) == by_key[what]
+        elif kind == "keyed transaction":
+            calls = [("a", "add", what), ("b", "add", 0)]
+            if what not in by_key:
+                by_key[what] = apply_atomically(model, calls)
+            transaction = system.atomically(*(call_of(system, *call) for call in calls), idempotency_key=str(what))
+            assert await outcome(transaction) == by_key[what]
         elif kind == "fault":
             journal.faults.clear()
             journal.faults.append(what)

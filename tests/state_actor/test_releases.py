@@ -21,6 +21,12 @@ def join(fields):
     fields["name"] = " ".join(fields.pop("names"))
     return fields
 """
+DROPS_NAME = """
+@upcasts(User, version=1)
+def give_token(fields):
+    del fields["name"]
+    return fields | {"token": fresh()}
+"""
 NAMES = "names: list[str] = field(default_factory=list)"
 WITH_EVENTS = """
 from actorkit import Event, PersistentActor, State, applies, command
@@ -41,6 +47,11 @@ class User(PersistentActor[Profile, Visited]):
 RELEASES = {
     "first": {},
     "added": {"fields": f"{NAME}\n    mail: str = added(default='none')"},
+    "other_defaults": {"fields": "name: str = 'nobody'\n    mail: str = added(default='other')"},
+    "token": {"fields": f"{NAME}\n    token: int = added(default_factory=fresh)"},
+    "nested_token": {"nested": "token: int = added(default_factory=fresh)"},
+    "upcast_token": {"fields": "token: int = field(default_factory=fresh)", "version": 2, "rest": DROPS_NAME},
+    "tags": {"fields": f"{NAME}\n    tags: set[int] = added(default_factory=set)"},
     "nested": {"nested": "street: str = added(default='')"},
     "forgot_added": {"fields": f"{NAME}\n    mail: str = ''"},
     "retyped": {"fields": "name: int = 0"},
@@ -121,6 +132,61 @@ async def test_an_old_release_does_not_change_a_record_with_a_new_field_inside(s
         await site.run("state.address.city = 'Leeds'")
     await site.deploy("nested")
     assert await site.read("state.visits, state.address.street") == "(1, 'High Street')"
+
+
+@pytest.mark.parametrize("way", ["command", "transaction", "message"])
+@pytest.mark.parametrize("earlier", ["nothing", "deletion"])
+async def test_a_choice_of_the_default_outlasts_that_default(simulated_cluster, releases, way, earlier):
+    site = await Site.start(simulated_cluster, releases, "added")
+
+    async def choose(system, user):
+        bob = system.get(releases["added"].User, "bob")
+        deletions = []
+        if earlier == "deletion":
+            deletions.append(bob.run("self.delete()"))
+        if way == "transaction":
+            await system.atomically(*deletions, bob.run("state.name = ''"), user.run("pass"))
+            return
+        for deletion in deletions:
+            await deletion
+        if way == "command":
+            await bob.run("state.name = ''")
+        else:
+            await user.run("self.send(self.get(type(self), 'bob').run('pass'))")
+
+    await site.on_node(choose)
+    await site.cluster.heal()
+    await site.deploy("other_defaults")
+    user = releases["other_defaults"].User
+    assert (
+        await site.on_node(lambda system, _: system.get(user, "bob").read("state.name, state.mail")) == "('', 'none')"
+    )
+    assert await site.on_node(lambda system, _: system.get(user, "new").read("state.name")) == "'nobody'"
+
+
+@pytest.mark.parametrize("name", ["token", "nested_token", "upcast_token"])
+async def test_a_value_that_the_record_lacks_is_stored_by_the_next_command(simulated_cluster, releases, name):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy(name)
+    with pytest.raises(HandlerFailed):
+        await site.on_node(lambda system, user: system.atomically(user.run("pass"), user.run("1 / 0")))
+    await site.run("pass")
+    seen = await site.read("state")
+    await site.deploy(name)
+    assert await site.read("state") == seen
+    await site.run("assert self.version == 2")
+    await site.run("assert self.version == 2")
+
+
+async def test_a_whole_record_is_not_stored_again(simulated_cluster, releases):
+    site = await Site.start(simulated_cluster, releases)
+    await site.deploy("tags")
+    # These collide in a set, so each decoding changes their order.
+    await site.run("state.tags |= {7, 15, 23}")
+    for name in ("tags", "first", "tags"):
+        await site.deploy(name)
+        await site.run("assert self.version == 2")
+        await site.run("assert self.version == 2")
 
 
 async def test_an_added_field_is_not_removed_without_a_version(simulated_cluster, releases):
