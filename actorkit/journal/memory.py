@@ -24,6 +24,7 @@ from actorkit.journal.engine.checks import (
     leaves_record,
     refusals,
     shards_of_new,
+    split_outcome,
 )
 from actorkit.journal.notes import (
     DECISION,
@@ -277,6 +278,10 @@ class MemoryJournal:
         return len(new_channels) == len(append.sends)
 
     def _record(self, append: Append) -> None:
+        if append.outcome_record and append.events:
+            for part in split_outcome(append):
+                self._record(part)
+            return
         shard = self._shards[append.shard]
         stream = self._streams.get(append.stream)
         if stream is None:

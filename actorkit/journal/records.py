@@ -273,6 +273,12 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
     run_attributes: dict[str, str] | None = None
     """All attributes of the stream's run, or ``None`` to leave them unchanged. It is only set together with ``run``."""
+    outcome_record: Literal["moved", "copied"] | None = None
+    """Asks for a record without an event after the events, with the key and the outcome. It can outlast the events.
+
+    With ``"moved"``, the last event has no key and no outcome. With ``"copied"``, it has them too. The field means
+    nothing without events. A store may ignore it, and retention then keeps the events for as long as their key.
+    """
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

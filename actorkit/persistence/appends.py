@@ -54,6 +54,12 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
     )
     for attachment in decision.attachments:
         append = attachment.add_to(append)
+    if call.key is not None and events and entity.entity_type.keeps_state:
+        # Retention removes a state within seconds, and its key must stay for the key window.
+        if call.handler.kind.has_method:
+            return replace(append, outcome_record="moved")
+        # The readers of every release look for the description of a transaction in a share's last event.
+        return replace(append, outcome_record="copied")
     return append
 
 

@@ -147,9 +147,18 @@ async def read_history(
     left = sys.maxsize if limit is None else limit
     while left and (page := await store.read_stream(stream, after=after, limit=min(left, _PAGE_EVENTS))):
         for record in page:
-            yield _entry(record, entity_type, state, shown or plain)
+            yield _entry(await _with_key(store, record), entity_type, state, shown or plain)
         after = page[-1].sequence
         left -= len(page)
+
+
+async def _with_key(store: Store, record: Recorded) -> Recorded:
+    """Add the idempotency key to a ``StateActor``'s record. The next record of the log has it."""
+    if record.outcome is None and record.type in STREAM_START_NAMES:
+        for following in await store.read_logs({record.shard: (record.position, record.position + 1)}):
+            if not following.sequence and following.metadata == record.metadata:
+                return msgspec.structs.replace(record, key=following.key)
+    return record
 
 
 async def _start_after_removal(store: Store, stream: str) -> int:

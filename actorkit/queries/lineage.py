@@ -358,7 +358,7 @@ class _Reader:
                 self._left -= len(events)
             node = participant_node(transaction, participant, record, events)
             children.append(node)
-            if located and (not events or events[-1].sequence != participant.last_version):
+            if located and all(each.sequence != participant.last_version for each in events):
                 node.truncated, self._truncated = bool(node.id), True
             if node.id and events:
                 parts.append(_Command(node, located[0], wakes_run=False))

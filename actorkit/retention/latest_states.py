@@ -1,8 +1,11 @@
 """Removes the earlier states of ``StateActor`` entities, soon after each change and without any setting.
 
-Every state is a stream start, so the journal lists each as pending until the records before it are gone. A record with
-a live idempotency key stays, and so do the entity's later ones, because a stream has no holes. Those can be a whole key
-window's worth. So a sweep lists two ranges: the starts that are new since the last sweep, and those beyond the window.
+Every state is a stream start, so the journal lists each as pending until the records before it are gone. That includes
+the outcomes of idempotency keys, which are records of their own and stay for the key window. So a sweep lists two
+ranges: the starts that are new since the last sweep, and those beyond the window.
+
+Release 0.5.0 and custom stores keep a key in its state's record. That record stays for the window, and so do the
+entity's later ones, because a stream has no holes.
 """
 
 from __future__ import annotations
@@ -54,6 +57,8 @@ class StateSweeper(Sweeper):
         """The last start that a sweep has handled. Earlier ones that are still pending wait for their keys."""
         self._expired = _BEGINNING
         """The same among the starts beyond the key window. Earlier ones wait for a run, and are listed only seldom."""
+        self._keyed: set[str] = set()
+        """The entities whose oldest outcomes were all needed. They are read again when the starts are listed again."""
         self._relist_s = 0.0
         self._shards: set[int] = set()
         self._largest_bytes = STATE_MAX_BYTES
@@ -139,9 +144,11 @@ class StateSweeper(Sweeper):
         if self._services.loop.time() >= self._relist_s:
             self._relist_s = self._services.loop.time() + self._idle_s()
             self._expired = _BEGINNING
+            self._keyed.clear()
         await self._trim_all(trimmer, dict.fromkeys(sorted(self.faulty), _ALL), until_us)
         expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
         while expired_us > 0 and (starts := await self._starts(self._expired, expired_us)):
+            self._keyed.difference_update(start.stream for start in starts)
             await self._trim_all(trimmer, _by_stream(starts), until_us)
             self._expired = starts[-1]
         while starts := await self._starts(self._listed, until_us):
@@ -167,6 +174,7 @@ class StateSweeper(Sweeper):
 
     async def _trim_all(self, trimmer: Trimmer, listed: dict[str, range], until_us: int) -> None:
         """Remove each entity's records before the last of its ``listed`` versions, in rounds."""
+        finished: set[str] = set()
 
         async def plan(share: int, stream: str) -> Removal | None:
             versions = listed[stream]
@@ -178,8 +186,12 @@ class StateSweeper(Sweeper):
             self._note_sizes(records)
             shard = self._region.shard_of(stream)
             has_more = records[-1].sequence < versions[-1] and len(records) > min(len(versions), most)
-            removal = await trimmer.next_states(shard.number, shard.epoch, records, until_us, has_more=has_more)
+            removal = await trimmer.next_states(
+                shard.number, shard.epoch, records, until_us, self._keyed, has_more=has_more
+            )
             if removal is not None:
+                if stream in self._keyed and removal.until + 1 >= versions[-1]:
+                    finished.add(stream)
                 listed[stream] = range(min(removal.until + 2, versions[-1]), versions.stop)
                 await self._erase_deleted(records, removal)
             return removal
@@ -189,6 +201,7 @@ class StateSweeper(Sweeper):
         for streams in self._batches(by_shard):
             while streams:
                 streams = await self._remove_once(streams, partial(plan, len(streams)))
+                streams = [stream for stream in streams if stream not in finished]
 
     def _note_sizes(self, records: Sequence[Recorded]) -> None:
         largest_bytes = max([len(record.payload) + len(record.outcome or b"") for record in records])

@@ -8,7 +8,7 @@ step.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
-from itertools import pairwise, takewhile
+from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
@@ -32,6 +32,7 @@ _RECORD_BYTES: Final = 512
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
+_KEYED_MAX: Final = 100_000
 _RUNS_CACHED_MAX: Final = 10_000
 
 
@@ -117,27 +118,34 @@ class Trimmer:
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
 
     async def next_states(
-        self, shard: int, epoch: int, records: Sequence[Recorded], until_us: int, *, has_more: bool
+        self, shard: int, epoch: int, records: Sequence[Recorded], until_us: int, keyed: set[str], *, has_more: bool
     ) -> Removal | None:
         """Select those of a ``StateActor``'s oldest ``records`` that were replaced up to ``until_us``.
 
         The work is done when the returned ``Removal`` has ``completes`` set. Return ``None`` if all are still needed.
+
+        Expired outcomes go too, unless the entity is in ``keyed``. It is added there if its oldest outcomes are all
+        needed, so that an entity with a key on each command does not have them read again with each new state.
         """
         replaced: list[Recorded] = []
         for record, following in pairwise(records):
             if following.time_us > until_us or following.type not in STREAM_START_NAMES:
                 break
             replaced.append(record)
-        cut = await self._count_needless(list(takewhile(self._is_past_retries, replaced)))
+        cut = await self._count_needless_states(replaced)
         kept = records[cut]
         if cut:
             # Only the earlier records can still help with a damaged state.
             check_sound(kept)
-        outcomes = await self._removing.read_outcomes(
-            kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
-        )
+        outcomes: list[Recorded] = []
+        if kept.stream not in keyed:
+            outcomes = await self._removing.read_outcomes(
+                kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
+            )
         free = [each for each in outcomes if self._is_past_retries(each) and not await self._is_needed(each)]
-        is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1)
+        if outcomes and not free and len(keyed) < _KEYED_MAX:
+            keyed.add(kept.stream)
+        is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1) or kept.stream in keyed
         completes = not is_held_up and len(free) == len(outcomes) < _RECORDS_AT_ONCE
         if not (cut or free or completes):
             return None
@@ -202,6 +210,23 @@ class Trimmer:
     def _is_past_resending(self, record: Recorded) -> bool:
         """Return False if a resent hop may still look for this record of a transaction, however short the window is."""
         return record.time_us < self._resent_since_us or not transaction_id(record)
+
+    async def _count_needless_states(self, states: Sequence[Recorded]) -> int:
+        """Count the states before the first that is the only record of a needed key. See ``Append.outcome_record``."""
+        keyed = [each for each in states if each.key is not None]
+        copies: dict[int, Recorded] = {}
+        if keyed:
+            outcomes = await self._removing.read_outcomes(
+                keyed[0].stream, after=keyed[0].position, before=keyed[-1].position + 2, limit=len(states)
+            )
+            copies = {each.position - 1: each for each in outcomes}
+        for count, state in enumerate(states):
+            copy = copies.get(state.position)
+            if copy is not None and (copy.key, copy.outcome) == (state.key, state.outcome):
+                continue
+            if not self._is_past_retries(state) or await self._is_needed(state):
+                return count
+        return len(states)
 
     async def _count_needless(self, events: Sequence[Recorded]) -> int:
         for count, event in enumerate(events):

@@ -2,7 +2,8 @@
 
 Each entity of a transaction stores one append, in its own stream. All of these have the transaction's id as their
 command id, and the same idempotency key: the caller's, or else that id. The outcome of each append contains a
-``TransactionRecord``. An append without events is a record of its own, with the sequence 0.
+``TransactionRecord``. An append without events is a record of its own, with the sequence 0. Such a record also
+follows the state of a ``StateActor``, and repeats its key and outcome, so that retention can remove the state.
 
 An entity stores only its own replies, and a bounded number of shares. The list of all entities is stored by the first
 and the last entity that has events, so it stays while retention has removed only one of them. See ``Layout``.

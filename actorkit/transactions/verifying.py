@@ -96,6 +96,8 @@ class _Check:
             if record.outcome is None:
                 continue
             transaction = _described(record, id)
+            if transaction is None and _described(record, id, is_copy=True) is not None:
+                continue
             if transaction is None:
                 where = f"shard {record.shard}, position {record.position} ({record.stream}, event {record.sequence})"
                 self._fault(f"{where}: it belongs to transaction {id}, but lacks a description of it that fits")
@@ -281,8 +283,11 @@ def _removed(share: Share, start: int) -> int:
     return min(max(start - 1 - share.after, 0), share.events)
 
 
-def _described(record: Recorded, id: str) -> TransactionRecord | None:
-    """Return the transaction that the last record of an append describes, if the description fits the record."""
+def _described(record: Recorded, id: str, *, is_copy: bool = False) -> TransactionRecord | None:
+    """Return the transaction that the last record of an append describes, if the description fits the record.
+
+    With ``is_copy``, the record must be the one that repeats that description. See ``Append.outcome_record``.
+    """
     try:
         transaction = record_in(record.outcome)
     except UNDECODABLE:
@@ -294,7 +299,9 @@ def _described(record: Recorded, id: str) -> TransactionRecord | None:
         return None
     share = transaction.shares[index]
     # An append without events is a record with the sequence 0.
-    sequence = share.after + share.events if share.events else 0
+    sequence = 0
+    if share.events and not is_copy:
+        sequence = share.after + share.events
     if record.sequence != sequence:
         return None
     return transaction

@@ -138,7 +138,10 @@ def test_the_records_of_a_compact_transaction_have_these_bytes():
 def test_a_promise_has_the_recorded_bytes():
     for promise in (each for commit in commits() for each in commit.promises):
         draft, record, stamp = msgspec.msgpack.decode(promise.body, type=tuple[Append, bytes, int])
-        sent = msgspec.structs.replace(promise, body=encode_draft(draft))
+        *fields, outcome_record = msgspec.msgpack.decode(encode_draft(draft), type=list[msgspec.Raw])
+        # The recorded bytes are those of release 0.5.0, which lacks this last field.
+        assert bytes(outcome_record) == msgspec.msgpack.encode(None)
+        sent = msgspec.structs.replace(promise, body=msgspec.msgpack.encode(fields))
         assert committed([sent], decode_record(record), stamp) == (promise,)
         assert promised(promise.body)[0].stream == promise.stream
 

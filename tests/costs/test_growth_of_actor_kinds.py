@@ -33,6 +33,18 @@ class Meter(StateActor[Reading], name="growth-meter"):
         return self.state.value
 
 
+class Track(State):
+    points: bytes = b""
+    reports: int = 0
+
+
+class Tracker(StateActor[Track], name="growth-tracker"):
+    @command
+    def report(self, size_bytes: int) -> None:
+        self.state.points = bytes(size_bytes)
+        self.state.reports += 1
+
+
 class Link(ShardedActor, name="growth-link", idle=timedelta(hours=1)):
     @command
     async def ping(self) -> None:
@@ -77,6 +89,35 @@ def test_a_state_actor_stays_level_under_updates():
     small, large = at_two_sizes(updated_meters, 100)
     assert small["stored bytes"] > 0
     assert_no_growth(small, large, *small)
+
+
+async def keyed_trackers(systems, updates, state_bytes=300):
+    operations = Counter()
+    journal = counting_journal(operations)
+    system = await systems(Tracker, journal=journal)
+    trackers = [system.get(Tracker, str(number)) for number in range(IDS)]
+
+    async def report(keys):
+        for key in keys:
+            await asyncio.gather(*(each.report.options(idempotency_key=f"{key:04}")(state_bytes) for each in trackers))
+            await asyncio.sleep(1)
+        await asyncio.sleep(20)
+
+    await report(range(updates))
+    sizes = await stored_bytes(journal)
+    counts = {"bytes of a key": sizes[""] / updates / IDS, "bytes of states": sizes["actorkit.Checkpoint"]}
+    assert counts["bytes of states"] < 2 * IDS * state_bytes
+    with counted_calls() as calls:
+        await report(range(updates, updates + 10))
+    counts["calls of commands and their removal"] = calls.total()
+    return counts
+
+
+def test_a_state_actor_with_a_key_on_every_command_keeps_only_outcomes():
+    small, large = at_two_sizes(keyed_trackers, 20)
+    assert_no_growth(small, large, *small)
+    small, large = at_two_sizes(lambda systems, size: keyed_trackers(systems, 20, size), 3_000)
+    assert large["bytes of a key"] == small["bytes of a key"] > 0
 
 
 async def many_links(systems, instances):

@@ -51,7 +51,7 @@ COUNTS_MAX = {
     "actorkit/sharding": 21,
     "actorkit/sql": 19,
     "actorkit/testing": 278,
-    "actorkit/transactions": 38,
+    "actorkit/transactions": 37,
     "actorkit/wire": 3,
     "actorkit/workers": 110,
     "actorkit/workflow": 566,

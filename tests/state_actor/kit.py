@@ -5,6 +5,7 @@ from datetime import timedelta
 import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, State, StateActor, applies, command, field, published, query
+from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.systems import ALONE
 
@@ -91,6 +92,13 @@ class Ledger(PersistentActor[Sum, Booked], name="state.ledger"):
             raise Rejected("below zero")
         self.emit(Booked(n))
         return self.state.total
+
+
+class KeysInStates(MemoryJournal):
+    """Keeps a key in the record of its state, as release 0.5.0 and custom stores do."""
+
+    def _record(self, append):
+        super()._record(msgspec.structs.replace(append, outcome_record=None))
 
 
 async def versions(store, id, type="state.counter"):

@@ -63,6 +63,29 @@ async def test_no_table_grows_with_the_updates(database):
         assert await faults_of(system.store) == []
 
 
+async def test_keys_outlast_their_states_and_messages_keep_their_numbers(database):
+    async def keyed(system):
+        counter = system.get(Counter, "a")
+        await counter.tell.options(idempotency_key="tell")("b", 5)
+        return [await counter.add.options(idempotency_key=str(key))(1) for key in range(5)]
+
+    async with node(database.url) as system:
+        await update(system, 1)
+        assert await keyed(system) == [2, 3, 4, 5, 6]
+
+        async def is_delivered():
+            return await system.get(Counter, "b").read() == Count(6)
+
+        await until(is_delivered)
+        await trim(system)
+        assert await faults_of(system.store) == []
+    assert (await database.rows())["record"] == len(IDS) + 6
+    async with node(database.url) as system:
+        assert await keyed(system) == [2, 3, 4, 5, 6]
+        assert await system.get(Counter, "b").read() == Count(6)
+    await tool("journal", "verify", database.url)
+
+
 async def test_a_short_lived_program_removes_replaced_states_when_it_stops(database):
     for _ in range(3):
         async with node(database.url) as system:
@@ -138,12 +161,13 @@ async def test_history_shows_the_latest_state_and_says_that_there_is_no_other(tm
     url = f"sqlite:///{tmp_path}/journal.db"
     async with node(url) as system:
         for key in "123":
-            await system.get(Counter, "a").add.options(idempotency_key=key)(1)
+            await system.get(Counter, "a").add.options(idempotency_key=f"key-{key}")(1)
     history = "history", "state.counter/a", "--journal", url, "--app", "tests.state_actor.kit"
     output = await tool(*history)
     assert "only its latest state" in output
     assert "total=3" in output
     assert "total=2" not in output
+    assert "key-3" in await tool(*history, "--json")
     assert "total=3" in await tool(*history, "--at", "3")
     earlier = await cli(*history, "--at", "2")
     assert earlier.exit_code == 1
@@ -251,3 +275,46 @@ async def test_release_0_4_0_runs_beside_it_and_its_tools_read_the_journal(tmp_p
     async with node(copy) as system:
         assert await system.get(Counter, "a").add(1) == 4
         await trim(system)
+
+
+KEYED_CALLS = """
+import asyncio, sys
+from actorkit import ActorSystem
+from tests.state_actor.kit import Counter, Ledger
+
+async def keyed_calls(system, key):
+    counter = system.get(Counter, "a")
+    first = await counter.add.options(idempotency_key=key)(1)
+    calls = counter.add(1), system.get(Counter, "b").add(1), system.get(Ledger, "l").add(0)
+    return first, *await system.atomically(*calls, idempotency_key=f"{key}-transaction")
+
+async def main():
+    async with ActorSystem(sys.argv[1], shards=2, operations="") as system:
+        assert await keyed_calls(system, "new") == (2, 3, 2, 0)
+        assert await keyed_calls(system, "old") == (5, 6, 4, 0)
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.heavy
+@pytest.mark.old_release
+async def test_keys_match_after_a_rollback_to_0_5_0(database, tmp_path):
+    released = unpack_release("0.5.0", tmp_path / "released")
+    program = {"__name__": "program"}
+    exec(KEYED_CALLS, program)
+    async with node(database.url) as system:
+        await update(system, 1)
+        await program["keyed_calls"](system, "new")
+        await update(system, 1)
+        await trim(system)
+    arguments = [sys.executable, "-c", KEYED_CALLS, database.url]
+    environment = os.environ | {"PYTHONPATH": str(released)}
+    done = await asyncio.to_thread(subprocess.run, arguments, cwd=released, env=environment, capture_output=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    async with node(database.url) as system:
+        await update(system, 1)
+        await system.retention.sweep()
+        assert await program["keyed_calls"](system, "old") == (5, 6, 4, 0)
+    await tool("journal", "verify", database.url)

@@ -1,15 +1,27 @@
 """Readers that are behind the journal, while retention removes the records that they have yet to read."""
 
 import asyncio
+from itertools import product
 
 import pytest
 import sqlalchemy as sa
 
-from actorkit import ActorSystem, Deleted, writes
+from actorkit import ActorSystem, Deleted, PersistentActor, command, writes
 from actorkit.errors import DeclarationError
-from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on, projector
+from actorkit.projection import (
+    AtLeastOnce,
+    Cause,
+    Projection,
+    Projections,
+    ProjectionSettings,
+    Table,
+    key,
+    on,
+    projector,
+)
 from actorkit.projection.reading import ShardReader
-from tests.state_actor.kit import Count, Counter, Ledger, trimmed
+from actorkit.retention import latest_states
+from tests.state_actor.kit import Booked, Count, Counter, Ledger, Sum, trimmed
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
@@ -77,3 +89,36 @@ async def test_a_sink_cannot_follow_deletions_that_a_new_state_removes(tmp_path)
     async with ActorSystem("memory://", operations="") as system:
         with pytest.raises(DeclarationError, match=r"Farewells.*Counter.*send a message"):
             Projections(system, f"sqlite:///{tmp_path}/tables.db", [Farewells()])
+
+
+class Account(PersistentActor[Sum, Booked], name="state.account"):
+    """Its name sorts before the counter's, and the ledger's after it. So each kind commits some transactions."""
+
+    @command
+    def add(self, n: int) -> None:
+        self.emit(Booked(n))
+
+
+class Bookings(Projection, name="state_bookings", ordered=True):
+    lines = sa.Table("bookings", sa.MetaData(), sa.Column("n", sa.Integer))
+
+    @on(Booked)
+    async def booked(self, event: Booked, cause: Cause, db) -> None:
+        await db.execute(sa.insert(self.lines).values(n=event.n))
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+@pytest.mark.parametrize("events_max", [1, 2, 100])
+async def test_an_ordered_reader_applies_a_transaction_with_states_once(tmp_path, monkeypatch, events_max, is_trimmed):
+    settings = ProjectionSettings(events_max=events_max)
+    bookings = Bookings()
+    async with ActorSystem("memory://", shards=2, operations="") as system:
+        for n, (kind, id) in enumerate(product([Account, Ledger] * 2, "abc")):
+            await system.atomically(system.get(Counter, id).add(1), system.get(kind, "x").add(n))
+        if is_trimmed:
+            monkeypatch.setattr(latest_states, "STATES_KEPT_S", 0.0)
+            await until(lambda: trimmed(system, "c"))
+        async with Projections(system, f"sqlite:///{tmp_path}/tables.db", [bookings], settings=settings) as projections:
+            await projections.caught_up(bookings, deadline_s=60)
+            async with projections.engine.connect() as db:
+                assert sorted(await db.scalars(sa.select(Bookings.lines))) == list(range(12))

@@ -8,8 +8,9 @@ from actorkit import HandlerFailed, OutcomeUnknown, Rejected, atomically
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import FaultyJournal
+from actorkit.transactions.verifying import verify_journal
 from tests.retention.kit import faults_of, size_of
-from tests.state_actor.kit import HOUR_OF_KEYS, Count, Counter, restarted, versions
+from tests.state_actor.kit import HOUR_OF_KEYS, Count, Counter, KeysInStates, Ledger, restarted, versions
 
 
 async def test_storage_stays_level_without_any_setting(actor_system):
@@ -47,8 +48,53 @@ async def test_a_program_that_runs_briefly_removes_what_its_earlier_runs_left(ac
     assert await versions(system.store, "a") == list(range(80, 101))
 
 
-async def test_a_key_keeps_its_record_and_the_later_ones_for_the_window(actor_system):
-    system = await actor_system(Counter, settings=HOUR_OF_KEYS)
+@pytest.mark.parametrize("way", ["command", "deletion", "transaction", "wide transaction"])
+async def test_a_key_keeps_its_outcome_and_no_state(actor_system, way):
+    def keyed(system):
+        counter = system.get(Counter, "a")
+        if way == "command":
+            return counter.add.options(idempotency_key="k")(1)
+        if way == "deletion":
+            return counter.close.options(idempotency_key="k")(then=1)
+        others = [system.get(Ledger, "l").add(0)]
+        if way == "wide transaction":
+            others += [system.get(Counter, str(id)).add(1) for id in range(12)]
+        return system.atomically(counter.add(1), *others, idempotency_key="k")
+
+    async def faults():
+        verified = await verify_journal(system.store, lambda *_: None)
+        return verified.survey.faults + await faults_of(system.store)
+
+    system = await actor_system(Counter, Ledger, settings=HOUR_OF_KEYS)
+    reply = await keyed(system)
+    for _ in range(3):
+        await system.get(Counter, "a").add(1)
+    assert await faults() == []
+    await asyncio.sleep(600)
+    assert len(await versions(system.store, "a")) == 1
+    assert await faults() == []
+    system = await restarted(actor_system, system, Counter, Ledger, settings=HOUR_OF_KEYS)
+    assert await keyed(system) == reply
+    assert await system.get(Counter, "a").read() == Count(4)
+    await asyncio.sleep(3600)
+    assert await system.store.count_keys("state.counter/a", since_us=0) == 0
+
+
+@pytest.mark.thorough
+async def test_the_keys_of_a_busy_entity_expire_and_are_seldom_read(actor_system):
+    journal = FaultyJournal(MemoryJournal())
+    system = await actor_system(Counter, journal=journal, settings=HOUR_OF_KEYS)
+    reads = []
+    journal.on_read = reads.append
+    for key in range(200):
+        await system.get(Counter, "a").add.options(idempotency_key=str(key))(1)
+        await asyncio.sleep(30)
+    assert 120 <= await system.store.count_keys("state.counter/a", since_us=0) < 150
+    assert 0 < reads.count("read_outcomes") < 50
+
+
+async def test_a_key_in_a_state_keeps_that_record_and_the_later_ones_for_the_window(actor_system):
+    system = await actor_system(Counter, journal=KeysInStates(), settings=HOUR_OF_KEYS)
     counter = system.get(Counter, "a")
     await counter.add(1)
     assert await counter.add.options(idempotency_key="k")(1) == 2

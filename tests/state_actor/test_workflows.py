@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import HoldRun, Rejected, Run, step, workflow
 from actorkit.retention.latest_states import StateSweeper
-from tests.state_actor.kit import HOUR_OF_KEYS, Counter, Ledger, restarted, versions
+from tests.state_actor.kit import HOUR_OF_KEYS, Counter, KeysInStates, Ledger, restarted, versions
 
 plan = {}
 
@@ -59,10 +59,10 @@ async def booking(run: Run, calls: str, wait_s: float) -> None:
     await finish()
 
 
-async def held_run(actor_system, calls, wait):
+async def held_run(actor_system, calls, wait, **options):
     """Return the system and a run that is held, some time after the states of its calls were replaced."""
     plan["holds"] = True
-    system = await actor_system(Counter, Ledger, settings=HOUR_OF_KEYS)
+    system = await actor_system(Counter, Ledger, settings=HOUR_OF_KEYS, **options)
     run = system.get(booking, "r")
     await run.start(calls, wait.total_seconds())
     await asyncio.sleep(1)
@@ -81,6 +81,17 @@ async def test_a_rewind_gets_the_stored_reply_within_the_key_window(actor_system
     await asyncio.sleep(1300)
     assert (await run.status()).phase == "done"
     assert (await system.get(Counter, "a").read()).total == 101
+
+
+async def test_a_held_run_keeps_its_reply_after_a_deletion(actor_system):
+    system, run = await held_run(actor_system, "command", timedelta())
+    await system.get(Counter, "a").close()
+    await asyncio.sleep(3 * 3600)
+    assert await versions(system.store, "a") == [3]
+    await run.rewind("state.prepare", force=True)
+    await asyncio.sleep(60)
+    assert (await run.status()).phase == "done"
+    assert (await system.get(Counter, "a").read()).total == 0
 
 
 @pytest.mark.parametrize("calls", ["command", "states"])
@@ -102,7 +113,7 @@ async def test_a_transaction_is_not_repeated_while_one_entity_has_its_record(act
 
 
 async def test_the_states_behind_a_held_run_are_not_listed_in_every_sweep(actor_system, monkeypatch):
-    system, run = await held_run(actor_system, "command", timedelta())
+    system, run = await held_run(actor_system, "command", timedelta(), journal=KeysInStates())
     counter = system.get(Counter, "a")
     await asyncio.gather(*(counter.add(1) for _ in range(200)))
     await asyncio.sleep(2 * 3600)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Append, Outdated, Row
 
@@ -40,6 +42,14 @@ def check_finished(place: str, generation: int, copy_of: int) -> None:
 def leaves_record(append: Append) -> bool:
     """Return whether the append takes a position in its shard's log."""
     return bool(append.events or append.sends) or append.outcome is not None
+
+
+def split_outcome(append: Append) -> tuple[Append, Append]:
+    """Return the two appends whose records make up those of an append with events and an ``outcome_record``."""
+    outcome = replace(append, events=(), outcome_record=None)
+    if append.outcome_record == "copied":
+        return replace(append, outcome_record=None), outcome
+    return replace(append, key=None, outcome=None, outcome_record=None), outcome
 
 
 def outdated(append: Append, epoch_of: Callable[[int], int]) -> Outdated | None:

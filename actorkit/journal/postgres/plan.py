@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from actorkit.journal.engine.checks import NUMBER_BITS, leaves_record, note_run
+from actorkit.journal.engine.checks import NUMBER_BITS, leaves_record, note_run, split_outcome
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.engine.remembered import KnownShard, KnownStream
 from actorkit.journal.engine.run_attributes import digest_of, note_attributes
@@ -108,7 +108,13 @@ class Plan:
                         self._created.append((stream.id, append.stream.encode()))
                     if append.forms:
                         self._schemas.update(append.forms)
-                    add_records(append, log, stream.id, stream.sequence)
+                    if append.outcome_record and events:
+                        first, second = split_outcome(append)
+                        add_records(first, log, stream.id, stream.sequence)
+                        add_records(second, log + events, stream.id, 0)
+                        shard.head += 1
+                    else:
+                        add_records(append, log, stream.id, stream.sequence)
                     stream.sequence += events
                     shard.head += events or 1
                 if append.promises or append.fulfils:

@@ -17,7 +17,7 @@ from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals
+from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals, split_outcome
 from actorkit.journal.engine.checksums import (
     command_checksum,
     event_checksum,
@@ -173,6 +173,8 @@ class SqliteAppender:
                 if promises is not None:
                     promises.add(append)
                 records = len(append.events) or int(leaves_record(append))
+                if append.outcome_record and append.events:
+                    records += 1
                 first_in_lanes = outbox.add(append, shard.head + records)
                 note_run(runs, append)
                 if attributes or append.run_attributes is not None:
@@ -297,6 +299,10 @@ def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: Kn
 
     The last record carries the idempotency key and the command's outcome.
     """
+    if append.outcome_record and append.events:
+        for part in split_outcome(append):
+            _add_rows(rows, part, stream, shard)
+        return
     log = (append.shard << POSITION_BITS) + shard.head + 1
     id, epoch, time_us, metadata = stream.id, append.epoch, append.time_us, append.metadata
     events = append.events

@@ -19,7 +19,7 @@ from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.exchange import without_versions
 from actorkit.serialization.untyped import restored
-from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of
+from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of, without_copies
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
 from actorkit.transactions.promises import promised as promised_append
 from actorkit.transactions.records import ID_PREFIX, Layout, TransactionRecord, is_transaction_id, joined, record_in
@@ -94,7 +94,7 @@ class Commits:
         """Each transaction's records, by stream."""
         self._versions: dict[str, int] = {}
         for stream, records in contents.by_stream().items():
-            for append in _appends(records):
+            for append in _appends(without_copies(records)):
                 self._add(stream, append)
         self._join(contents.promises)
         promised = {promise.stream for promise in contents.promises}
@@ -103,20 +103,24 @@ class Commits:
             assert commit.transaction is not None
             for share in commit.transaction.shares:
                 stream, place = share.stream, Place(share.after, share.events)
+                may_be_removed = bool(thinned) and shard_of(stream, len(contents.status)) in thinned
                 if stream in commit.places:
-                    self._check_share(commit, stream, place)
+                    # The outcome of a ``StateActor`` outlasts its state.
+                    if commit.places[stream].events or not share.events or not may_be_removed:
+                        self._check_share(commit, stream, place)
                 elif stream in promised and self._versions.get(stream, 0) == share.after:
                     promised.remove(stream)
                     commit.places[stream] = place
                     self.by_stream.setdefault(stream, []).append(commit)
-                elif not thinned or shard_of(stream, len(contents.status)) not in thinned:
+                elif not may_be_removed:
                     self._found(commit.id, f"it is stored at {', '.join(commit.stamps)}, but not at {stream}")
         for stream in sorted(promised):
             self.violations.append(Violation("P24", stream, "it has a promise, but no transaction lacks that append"))
 
     def _add(self, stream: str, append: Sequence[Recorded]) -> None:
         last, events = append[-1], sum(record.sequence > 0 for record in append)
-        version = self._versions[stream] = last.sequence or self._versions.get(stream, 0)
+        version = max(record.sequence for record in append) or self._versions.get(stream, 0)
+        self._versions[stream] = version
         id, transaction = command_id_of(last) or "", _transaction_in(last)
         commit = None if transaction is None else self.transactions.get(id)
         if commit is None or stream in commit.places:

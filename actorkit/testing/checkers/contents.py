@@ -98,6 +98,21 @@ async def _read_promises(store: Store, shards: list[int], page: int) -> list[Pro
     return promises
 
 
+def without_copies(records: Iterable[Recorded]) -> list[Recorded]:
+    """Leave out each record of one stream that only repeats the event before it. See ``Append.outcome_record``."""
+    kept: list[Recorded] = []
+    for record in records:
+        if kept and kept[-1].sequence and record.key is not None:
+            event = kept[-1]
+            copy = msgspec.structs.replace(
+                event, position=event.position + 1, sequence=0, type="", version=0, payload=b""
+            )
+            if record == copy:
+                continue
+        kept.append(record)
+    return kept
+
+
 def _names(logs: Iterable[list[Recorded]]) -> list[str]:
     return sorted({record.stream for log in logs for record in log})
 

@@ -23,7 +23,7 @@ from actorkit.persistence.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, 
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.commits import Commit, Commits, stored_id, stored_result
-from actorkit.testing.checkers.contents import Contents, command_id_of
+from actorkit.testing.checkers.contents import Contents, command_id_of, without_copies
 from actorkit.testing.checkers.history import History, Operation, Outcome, Violation
 from actorkit.testing.checkers.shares import by_entity
 from actorkit.transactions.records import is_transaction_id
@@ -46,8 +46,8 @@ def audit_journal(contents: Contents, *, keys_window_us: int = _KEYS_WINDOW_US) 
     ]
     for stream, records in contents.by_stream().items():
         violations += _check_stream(stream, records, contents)
-        violations += _check_commands(stream, records)
-        violations += _check_keys(stream, records, keys_window_us)
+        violations += _check_commands(stream, without_copies(records))
+        violations += _check_keys(stream, without_copies(records), keys_window_us)
     for stream in contents.streams.keys() - contents.by_stream().keys():
         violations.append(Violation("F", stream, "the stream has events, but the shard logs have none of them"))
     return violations + Commits(contents).violations

@@ -125,7 +125,11 @@ def _is_lasting(region: Region, outcome: StepOutcome) -> bool:
 async def _check_removals(region: Region, dropped: list[StepOutcome]) -> None:
     """Raise ``Rejected`` if a dropped command would act again, because retention has removed its first reply."""
     commands = {called_stream(each): each for each in reversed(dropped) if called(each) and is_command(region, each)}
+    state_actors = state_actor_names(await region.services.store.read_forms())
     for stream, command in commands.items():
+        if stream.partition("/")[0] in state_actors:
+            # Its replies outlast its states, so ``_check_replaced_states`` looks for them.
+            continue
         for first in await region.services.store.read_stream(stream, after=0, limit=1):
             if first.type == DELETED.type and first.sequence > 1 and first.time_us > command.at_us:
                 raise Rejected(
