@@ -52,7 +52,7 @@ COUNTS_MAX = {
     "actorkit/sharding": 19,
     "actorkit/sql": 19,
     "actorkit/testing": 278,
-    "actorkit/transactions": 36,
+    "actorkit/transactions": 35,
     "actorkit/wire": 3,
     "actorkit/workers": 110,
     "actorkit/workflow": 566,
