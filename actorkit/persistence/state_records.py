@@ -154,23 +154,32 @@ class StateType(EntityType):
             raise DeclarationError(
                 f"A value in {self.state.__qualname__} does not match its declared type: {error}"
             ) from error
+        self.append(decision, self.as_stored(entity.state, payload, entity.newer_fields))
+        return True
+
+    def as_stored(self, state: State, payload: bytes, newer: NewerFields | None) -> NewEvent:
+        """Return the record of an encoded state: downcast if the class asks for that, and with the newer fields."""
         version = self.record.event_version
-        newer: NewerFields | None = entity.newer_fields
         # If a later release has stored the current version already, downcasting would only lose its fields.
         if self.record.event_downcaster is not None and (newer is None or newer.version != version):
-            version, payload = self._lowered(entity.state, payload)
+            version, payload = self._lowered(state, payload)
         if newer is not None:
             payload = newer.added_to(
                 payload, self.state.__qualname__, partial(self.codec.decode, STATE_RECORD, version)
             )
-        decision.count(len(payload))
+        return NewEvent(STATE_RECORD, version, payload)
+
+    def append(self, decision: Decision, record: NewEvent) -> None:
+        """Add the record of the entity's state to a command."""
+        entity = decision.entity
+        events = decision.events
+        decision.count(len(record.payload))
         deletes = bool(events) and DELETED in events
-        events.append(NewEvent(STATE_RECORD, version, payload))
+        events.append(record)
         entity.sequence += 1
         entity.stored_at = entity.sequence
         # This mark is enough for readers to expect gaps. The mark "retention" would cost each new run a read.
         decision.attach(StartsStream(entity.sequence, deletes, feature="deletion", fails_without_feature=True))
-        return True
 
     def _is_default(self, data: bytes) -> bool:
         """Return False if a default factory such as ``uuid4`` has made a value that no activation would make again."""
