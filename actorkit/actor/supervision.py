@@ -113,9 +113,18 @@ def supervise(
 ) -> Ruling:
     """Decide on one failure. ``uniform`` is in [0, 1). Raises only what the strategy's own decider raises."""
     directive = strategy.decider(error)
-    recent = tuple(at for at in history.at_s if at > now_s - strategy.window_s)
     if directive is not Directive.RESTART:
-        return Ruling(directive, 0.0, RestartHistory(recent))
+        return Ruling(directive, 0.0, RestartHistory(_recent(strategy, history, now_s)))
+    return restart(strategy, history, now_s, uniform)
+
+
+def _recent(strategy: SupervisionStrategy, history: RestartHistory, now_s: float) -> tuple[float, ...]:
+    return tuple(at for at in history.at_s if at > now_s - strategy.window_s)
+
+
+def restart(strategy: SupervisionStrategy, history: RestartHistory, now_s: float, uniform: float) -> Ruling:
+    """Decide on a failure for which the decider has chosen a restart."""
+    recent = _recent(strategy, history, now_s)
     if len(recent) >= strategy.restarts_max:
         return Ruling(strategy.exhausted, 0.0, RestartHistory(recent))
     # The exponent is bounded by the budget; ldexp-like overflow is cut before it can happen.

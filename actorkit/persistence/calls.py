@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import warnings
 from collections.abc import Callable, Generator
-from contextvars import Context
+from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, TypeVar
@@ -31,6 +31,9 @@ from actorkit.write_tokens import Block, Record, cover_run, current_block
 R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
+on_unsent: Final[ContextVar[Callable[[str], None] | None]] = ContextVar("actorkit_on_unsent", default=None)
+"""Gets the description of each call that is made in this context, and is then dropped without having been sent."""
+
 _CALLER: Final = 1 if is_compiled() else 2
 """The ``stacklevel`` that names a function's caller. A compiled function has no frame."""
 
@@ -176,6 +179,7 @@ class Call(CoroutineLike[R]):
         self.callers: tuple[tuple[str, bool], ...] = ()
         """The sharded actors whose handlers have led to this call, outermost first. See ``sharded/cycles.py``."""
         self._steps: Generator[Any, Any, R] | None = None
+        self._on_unsent = on_unsent.get()
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
                 raise TypeError(f"{self!r} is a {handler.kind.name}, and an entity cannot wait for its reply. {_SHARE}")
@@ -262,6 +266,8 @@ class Call(CoroutineLike[R]):
 
     def __del__(self) -> None:
         if self.progress == "made" and self.target is not NOWHERE:
+            if self._on_unsent is not None:
+                self._on_unsent(repr(self))
             warnings.warn(f"{self!r} was never awaited", RuntimeWarning, source=self, stacklevel=_CALLER)
 
     def __repr__(self) -> str:

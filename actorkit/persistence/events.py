@@ -128,24 +128,33 @@ class _Actor(Protocol):
     __emptied__: bytes
 
 
+class _StoredActor(Protocol):
+    """A ``ShardedActor``, which needs a state."""
+
+    __state_actor__: ClassVar[Any]
+
+
 def _versioned(cls: type[Any]) -> tuple[type[Event], str]:
     """Return the event class that holds the versions of an event or of a ``StateActor``, and its name for errors."""
     if isinstance(cls, type) and issubclass(cls, Event):
         return cls, f"Event {cls.event_name!r}"
-    record = getattr(getattr(cls, "entity_type", None), "record", None)
+    entity = getattr(cls, "__state_actor__", None) or cls
+    record = getattr(getattr(entity, "entity_type", None), "record", None)
     if record is None:
-        raise DeclarationError(f"{cls!r} has no schema version. Give an event class or a StateActor class.")
+        raise DeclarationError(
+            f"{cls!r} has no schema version. Give an event class or a StateActor class, or a ShardedActor with a state."
+        )
     return record, f"The state of {cls.__qualname__}"
 
 
-def upcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
+def upcasts(event: type[Event | _Actor | _StoredActor], *, version: int) -> Callable[[U], U]:
     """Declare a function that converts stored events of one schema version to the next.
 
     The function takes and returns the event's fields as a dict of plain MessagePack values. It runs on every replay, so
     it must be deterministic. Upcasters are chained up to the event's current version.
 
     Args:
-        event: The event class, or the `StateActor` class whose state is converted.
+        event: The event class, or the `StateActor` or `ShardedActor` class whose state is converted.
         version: The version that the function reads. It returns `version + 1`.
 
     Returns:
@@ -171,7 +180,7 @@ def upcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
     return register
 
 
-def downcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
+def downcasts(event: type[Event | _Actor | _StoredActor], *, version: int) -> Callable[[U], U]:
     """Declare a function that stores new events in an older schema version, for a rolling upgrade.
 
     Nodes that know only the older version can then still read them. Roll out a new version in two releases. The first
@@ -179,7 +188,7 @@ def downcasts(event: type[Event | _Actor], *, version: int) -> Callable[[U], U]:
     fails if its event would change on the way down and back up.
 
     Args:
-        event: The event class, or the `StateActor` class whose state is converted.
+        event: The event class, or the `StateActor` or `ShardedActor` class whose state is converted.
         version: The version to store. The function takes the event's fields as a dict, and returns the fields of this
             version.
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
 
 from actorkit.actor.timers import Timers
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import Method
+
+if TYPE_CHECKING:
+    from actorkit.sharded.stored_state import StoredState
 
 StopReason: TypeAlias = Literal["idle", "requested", "failed", "moved", "node-stopping", "lease-lost", "crowded"]
 
@@ -117,16 +120,19 @@ def _check(name: str, function: object) -> None:
 class Activation:
     """The state of one instance, apart from the user's own."""
 
-    __slots__ = ("_fence", "_has_ended", "_timers", "actor", "home", "stop_reason")
+    __slots__ = ("_fence", "_timers", "actor", "has_ended", "home", "is_called", "stop_reason", "stored")
 
     def __init__(self, home: Home, fence: int | None) -> None:
         self.home = home
         self.actor: Any = None
         self.stop_reason: StopReason | None = None
         """Set once the instance is to handle no further call."""
+        self.stored: StoredState | None = None
+        self.is_called = False
+        """True once the instance has begun a call that does not come from the actor itself."""
         self._fence = fence
         self._timers: ShardedTimers | None = None
-        self._has_ended = False
+        self.has_ended = False
 
     @property
     def fence(self) -> int:
@@ -142,7 +148,7 @@ class Activation:
     def timers(self) -> ShardedTimers:
         if self._timers is None:
             self._timers = ShardedTimers(self.home.new_timers())
-            if self._has_ended:
+            if self.has_ended:
                 self._timers.close()
         return self._timers
 
@@ -152,7 +158,7 @@ class Activation:
 
     def stop(self, reason: StopReason) -> None:
         """Stop after the running turn. The first reason counts, unless a later one makes the state less trustworthy."""
-        if self._has_ended:
+        if self.has_ended and reason != "lease-lost":
             return
         if self.stop_reason != "lease-lost" and (self.stop_reason is None or reason in ("failed", "lease-lost")):
             self.stop_reason = reason
@@ -160,6 +166,6 @@ class Activation:
 
     def end(self) -> None:
         """End the timers, before ``stopped`` runs."""
-        self._has_ended = True
+        self.has_ended = True
         if self._timers is not None:
             self._timers.close()

@@ -1,11 +1,11 @@
-"""``ShardedActor``, the base class of in-memory actors with an address in the cluster."""
+"""``ShardedActor``, the base class of actors that may await, and have an address in the cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
 
 from actorkit import logs
 from actorkit._util import program
@@ -14,19 +14,50 @@ from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.errors import DeclarationError
 from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.persistence.state import State
 from actorkit.sharded.activation import Activation, ShardedTimers, StopReason
 from actorkit.sharded.declaration import ShardedType
+from actorkit.sharded.keeper import declare_keeper
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeVar as TypeVarWithDefault
+
     from actorkit.node import ActorSystem
+
+    S = TypeVarWithDefault("S", bound=State, default=Any)
+
+    class _Typed(Generic[S]):
+        """The members of an actor with a state. A class without one may use their names, so two of them are untyped."""
+
+        state: S
+        save: Any
+        delete: Any
+
+else:
+    S = TypeVar("S", bound=State)
+    # No real base: with ``Generic`` above it, ``class X(Generic[T], ShardedActor)`` would have no method order.
+    _Typed = {S: object}
 
 _RESERVED: Final = frozenset({"entity_id", "fence", "stop_reason", "system", "timers"})
 
 
-class ShardedActor:
-    """The base class of virtual actors that store nothing, and whose handlers may await.
+class ShardedActor(_Typed[S]):
+    """The base class of virtual actors whose handlers may await. With a `State` class in brackets, it is stored.
 
     ::
+
+        class Room(ShardedActor[Settings]):
+            @command
+            async def rename(self, name: str) -> None:
+                await directory.claim(name)
+                self.state.name = name
+                await self.save()
+
+    `self.state` is loaded before `started`. `await self.save()` returns once the state is durable, and a changed state
+    is also saved when the instance stops. `await self.delete()` removes the stored state. Both are refused once a newer
+    instance has loaded the state. The class line takes `version`, as that of a `StateActor` does.
+
+    Without brackets, the actor has only its memory::
 
         class Device(ShardedActor, idle=timedelta(minutes=5)):
             async def started(self) -> None:
@@ -49,19 +80,29 @@ class ShardedActor:
     """
 
     supervision: ClassVar[SupervisionStrategy] = SupervisionStrategy()
-    """The strategy for this actor's own failures. By default a new instance follows, after a delay.
+    """The strategy for this actor's own failures. By default a new instance follows.
 
+    Only a failed start or timer delays the restart. The error of a call that the actor has made causes no restart.
     `Directive.RESUME` keeps the instance. After `STOP` or `ESCALATE`, only the next call starts a new one.
     """
 
     __sharded_type__: ClassVar[ShardedType | None] = None
     __not_an_entity__: ClassVar[str] = (
-        "is a ShardedActor, which stores nothing. It has no events, cannot receive messages or reminders, and cannot "
+        "is a ShardedActor. It has no events, cannot receive messages or reminders, and cannot "
         "be awaited by a workflow function. Call a subclass of ShardedActor through system.get(...): from a @step, a "
         "request handler or another ShardedActor."
     )
     __hides__: ClassVar[frozenset[str]] = frozenset()
+    __state_actor__: ClassVar[Any] = None
+    """The entity class that stores the state, if the class has one."""
     __activation__: Activation
+
+    if not TYPE_CHECKING:
+
+        def __class_getitem__(cls, state):
+            if cls is ShardedActor:
+                return _Stored[state]
+            return super().__class_getitem__(state)
 
     def __init_subclass__(cls, *, name: str | None = None, idle: timedelta | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -87,20 +128,21 @@ class ShardedActor:
             )
         if name is None:
             name = cls.__name__
-        cls.__sharded_type__ = ShardedType(cls, name, idle_s, names_around(cls))
+        has_stop_hook = any("stopped" in vars(base) for base in cls.__mro__ if base is not ShardedActor)
+        cls.__sharded_type__ = ShardedType(cls, name, idle_s, names_around(cls), has_stop_hook=has_stop_hook)
         program.running.add(cls)
 
     def started(self) -> Awaitable[None] | None:
         """Runs before the instance's first call. It may be `async`.
 
-        If it raises, the waiting calls get `Unavailable`, and `stopped` does not run.
+        If it raises, `stopped` does not run. The waiting calls get a `Rejected` as it is, and otherwise `Unavailable`.
         """
         return None
 
     def stopped(self) -> Awaitable[None] | None:
         """Runs after the instance's last call, unless the process dies. It may be `async`, and may call entities.
 
-        It is cancelled after `ShardedSettings.stop_timeout_s`. An exception is logged and otherwise ignored.
+        `ShardedSettings.stop_timeout_s` says when it is cancelled. An exception is logged and otherwise ignored.
         """
         return None
 
@@ -152,3 +194,50 @@ class ShardedActor:
     def __itself__(self) -> Any:
         """Return the reference through which ``self.some_command(...)`` calls this actor."""
         return self.system.get(type(self), self.entity_id)
+
+
+class _Stored(ShardedActor, Generic[S]):
+    """What ``ShardedActor[S]`` is at run time. So a class without a state gets none of these names."""
+
+    __state_class__: ClassVar[Any]
+    """The class of the state. In a generic class it is one of the type parameters."""
+
+    def __init_subclass__(cls, *, version: int = 1, **kwargs: Any) -> None:
+        if hasattr(cls, "state"):
+            raise DeclarationError(f"{cls.__qualname__}.state would hide the actor's stored state. Rename it.")
+        for base in vars(cls).get("__orig_bases__", ()):
+            origin = get_origin(base)
+            inherited = getattr(origin, "__state_class__", None)
+            if isinstance(inherited, TypeVar):
+                cls.__state_class__ = get_args(base)[origin.__parameters__.index(inherited)]
+        state = cls.__state_class__
+        is_concrete = isinstance(state, type) and issubclass(state, State)
+        if not is_concrete and not isinstance(state, TypeVar):
+            raise DeclarationError(
+                f"{cls.__qualname__} declares {state!r} as its state. Derive that class from actorkit.State."
+            )
+        super().__init_subclass__(**kwargs)
+        if is_concrete:
+            assert cls.__sharded_type__ is not None
+            cls.__state_actor__ = declare_keeper(cls, cls.__sharded_type__.name, cls.__state_class__, version)
+
+    def save(self) -> Coroutine[Any, Any, None]:
+        """Stores `self.state`, and returns once it is durable.
+
+        Raises:
+            Unavailable: The state was not stored. If a newer instance has loaded it, this instance stops.
+            OutcomeUnknown: The state may have been stored. The next save settles that.
+            Overloaded: The state was not stored.
+            TypeError: A value in the state does not match its declared type, or the state is too large.
+        """
+        assert self.__activation__.stored is not None
+        return self.__activation__.stored.save()
+
+    def delete(self) -> Coroutine[Any, Any, None]:
+        """Removes the stored state, and gives `self.state` its defaults. It fails as `save` does."""
+        assert self.__activation__.stored is not None
+        return self.__activation__.stored.delete()
+
+
+_Stored.__sharded_type__ = None
+_Stored.__state_class__ = vars(_Stored)["__parameters__"][0]

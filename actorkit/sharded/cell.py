@@ -11,14 +11,15 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass, field
+from inspect import isawaitable
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from actorkit import logs
 from actorkit._util.clock import Randomness
 from actorkit._util.spans import tracing
 from actorkit.actor.settings import ActorSettings
-from actorkit.actor.supervision import Directive, RestartHistory, Ruling, supervise
+from actorkit.actor.supervision import Directive, RestartHistory, Ruling, restart
 from actorkit.actor.timers import Timer, Timers
 from actorkit.call_context import ambient
 from actorkit.errors import ActorFailed, CallError, OutcomeUnknown, Overloaded, Rejected, Unavailable
@@ -28,10 +29,11 @@ from actorkit.persistence.failures import failure_of
 from actorkit.persistence.services import EntityServices
 from actorkit.sharded.activation import Activation, StopReason
 from actorkit.sharded.counts import Counts
-from actorkit.sharded.declaration import SHARDED_QUERY, ShardedType
+from actorkit.sharded.declaration import SHARDED_COMMAND, SHARDED_QUERY, ShardedType
 from actorkit.sharded.fences import FenceSource
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
+from actorkit.sharded.stored_state import StoredState
 from actorkit.sharded.turn import Turn
 from actorkit.sharding.shard import Shard
 
@@ -41,6 +43,8 @@ _CANCEL_GRACE_S: Final = 0.5
 _NO_RESTARTS: Final = RestartHistory()
 _STARTED: Final = "started()"
 _STOPPED: Final = "stopped()"
+_LAST_SAVE: Final = "the last save"
+_STOPPING: Final = (_STOPPED, _LAST_SAVE)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -64,7 +68,7 @@ class Surroundings:
     busy: dict[Cell, None] = field(default_factory=dict["Cell", None])
     """The cells that have a task."""
     lacking_lease: dict[Cell, None] = field(default_factory=dict["Cell", None])
-    """The cells whose next instance waits for the node's lease."""
+    """The cells that wait for the node's lease."""
 
 
 class Cell:
@@ -73,6 +77,7 @@ class Cell:
     __slots__ = (
         *("_back_off", "_grant", "_history", "_idle_timer", "_must_restart", "_purged_s", "_variables", "activation"),
         *("around", "counts", "mailbox", "passing", "paused", "pid", "shard", "task", "turn", "type", "used_s"),
+        *("_stopped_in_start", "is_forced", "is_held"),
     )
 
     def __init__(
@@ -90,6 +95,10 @@ class Cell:
         """``None`` while the cell is idle, because an empty deque takes 600 bytes."""
         self.paused: StopReason | None = None
         """Set while the shard is about to move. The instance is stopped, and calls wait for the next owner."""
+        self.is_forced = False
+        """True if the cell is paused because its node stops. Only then is a running turn cancelled."""
+        self.is_held = False
+        """True if the cell is paused but keeps its instance, because the move may yet be put off."""
         self.passing: deque[Call[Any]] | None = None
         """The calls that run although the cell is paused; see ``moves``."""
         self.used_s = around.loop.time()
@@ -98,6 +107,7 @@ class Cell:
         self._grant: asyncio.Future[int | None] | None = None
         self._history = _NO_RESTARTS
         self._must_restart = False
+        self._stopped_in_start = False
         self._back_off: asyncio.TimerHandle | None = None
         self._purged_s = 0.0
         self._idle_timer = around.loop.call_later(declared.idle_s, self._check_idle, context=around.variables)
@@ -287,11 +297,20 @@ class Cell:
             if not (self.mailbox or self.passing or self.paused or activation.stop_reason):
                 return None
             if not self.around.has_lease():
+                if not self._is_hurried(activation):
+                    # The instance is suspended. The host stops it if another node may have taken its shard.
+                    self.around.lacking_lease[self] = None
+                    return None
                 activation.stop("lease-lost")
-            elif self.paused and not self.passing:
+            elif self.paused and not (self.passing or self.is_held):
                 activation.stop(self.paused)
             if activation.stop_reason:
-                return self._stopping_turn(activation)
+                turn = self._stopping_turn(activation)
+                if self.activation is None:
+                    continue
+                return turn
+            if self.paused and not self.passing:
+                return None
             queue = self.passing or self.mailbox
             assert queue
             item = queue.popleft()
@@ -303,10 +322,11 @@ class Cell:
 
     def _new_turn(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], now_s: float) -> Turn:
         settings = self.around.settings
-        turn = Turn(self.pid, name, function, args, self._variables, now_s + settings.handler_limit_s)
+        turn = Turn(self.pid, name, function, args, self._variables, now_s, now_s + settings.handler_limit_s)
         if self.paused:
             turn.is_late = True
-            turn.drained_s = now_s + settings.drain_timeout_s
+            if self.is_forced:
+                turn.drained_s = now_s + settings.drain_timeout_s
         self.turn = turn
         return turn
 
@@ -315,6 +335,8 @@ class Cell:
         is_use = timer.name in activation.timers.keeping_alive()
         turn = self._new_turn(f"the timer {timer.name!r}", timer.taken(), (), self.around.loop.time())
         turn.is_use = is_use
+        if activation.stored is not None:
+            activation.stored.mark()
         return turn
 
     def _turn_for(self, call: Call[Any], activation: Activation) -> Turn | None:
@@ -328,6 +350,10 @@ class Cell:
         self.counts.calls += 1
         turn = self._new_turn(call.handler.name, call.handler.invoke, (activation.actor, *call.args), now_s)
         turn.call = call
+        if not call.callers or call.callers[0][0] != str(self.pid):
+            activation.is_called = True
+        if activation.stored is not None:
+            activation.stored.mark()
         if call.deadline > turn.limit_s:
             turn.limit_s = call.deadline
         if call.trace is not NO_TRACE:
@@ -336,17 +362,35 @@ class Cell:
             turn.span = turn.context.run(tracing.tracer.actor, call)
         return turn
 
+    def _is_hurried(self, activation: Activation) -> bool:
+        """Return whether the limits of a forced stop apply."""
+        return self.is_forced or activation.stop_reason == "lease-lost"
+
     def _stopping_turn(self, activation: Activation) -> Turn | None:
+        """Return the turn of ``stopped``, and then that of the last save. Past the node's time, remove the instance."""
         around = self.around
+        if activation.has_ended:
+            assert activation.stored is not None
+            return self._last_turn(_LAST_SAVE, activation.stored.save_at_last, ())
+        if self.is_forced and around.stops.is_time_up:
+            if self.type.has_stop_hook or _is_unsaved(activation):
+                around.stops.given_up.add(self)
+            self._remove(activation)
+            return None
         # After a lost lease, a late hook would run beside the successor. Otherwise, a call may wait for the successor.
-        is_urgent = activation.stop_reason == "lease-lost" or bool(self.passing)
+        is_urgent = (activation.stop_reason == "lease-lost" and not self.is_forced) or bool(self.passing)
         if not self.paused and self.waiting_calls():
             is_urgent = True
         if not around.stops.may_begin(self, is_moving=self.paused is not None, is_urgent=is_urgent):
             return None
         activation.end()
-        limit_s = around.loop.time() + around.settings.stop_timeout_s
-        self.turn = Turn(self.pid, _STOPPED, _stop, (activation,), self._variables, limit_s)
+        return self._last_turn(_STOPPED, _stop, (activation,))
+
+    def _last_turn(self, name: str, function: Callable[..., Any], args: tuple[Any, ...]) -> Turn:
+        settings = self.around.settings
+        now_s = self.around.loop.time()
+        limit_s = now_s + max(settings.handler_limit_s, settings.stop_timeout_s)
+        self.turn = Turn(self.pid, name, function, args, self._variables, now_s, limit_s)
         return self.turn
 
     def _starting_turn(self) -> Turn | None:
@@ -370,7 +414,12 @@ class Cell:
         self._grant = None
         self.counts.starts += 1
         self.counts.active += 1
-        return self._new_turn(_STARTED, _start, (self.type.cls, self.activation), around.loop.time())
+        start: Callable[..., Any] = _start
+        keeper = self.type.cls.__state_actor__
+        if keeper is not None:
+            self.activation.stored = StoredState(keeper, self.activation, self.shard)
+            start = _load_and_start
+        return self._new_turn(_STARTED, start, (self.type.cls, self.activation), around.loop.time())
 
     def _give_up_starting(self) -> None:
         self._must_restart = False
@@ -391,23 +440,50 @@ class Cell:
         turn.end()
         if call is not None:
             self.used_s = self.around.loop.time()
+            if activation.stored is not None and error is None and call.handler.kind is SHARDED_COMMAND:
+                activation.stored.has_commands = True
             error = self._answer(turn, call, result, error)
         if error is not None:
-            self._failed(turn, activation, error)
+            self._failed(turn, call, activation, error)
         if turn.name is _STARTED and error is None:
-            self._must_restart = False
-        elif turn.name is _STARTED or turn.name is _STOPPED:
+            self._started(activation)
+        elif turn.name is _STOPPED and _is_unsaved(activation):
+            pass
+        elif turn.name is _STARTED or turn.name is _STOPPED or turn.name is _LAST_SAVE:
             # After a failed start `stopped` is skipped. It might save a state that was never loaded.
-            activation.end()
-            reason = activation.stop_reason or "failed"
-            self.counts.stops[reason] = self.counts.stops.get(reason, 0) + 1
-            self.counts.active -= 1
-            self.activation = None
-            self.around.stops.ended(self)
+            self._remove(activation)
+
+    def _started(self, activation: Activation) -> None:
+        """An instance that stops itself at once gets one successor. If that does the same, the waiting calls fail."""
+        self._must_restart = False
+        has_stopped = activation.stop_reason == "requested"
+        if has_stopped and self._stopped_in_start:
+            self._stopped_in_start = False
+            for call in self.take_calls():
+                call.fail(
+                    Unavailable(str(self.pid), f"{_STARTED} called stop(). To refuse an id, raise Rejected there")
+                )
+        else:
+            self._stopped_in_start = has_stopped
+
+    def _remove(self, activation: Activation) -> None:
+        activation.end()
+        if activation.stored is not None:
+            activation.stored.close()
+        reason = activation.stop_reason or "failed"
+        self.counts.stops[reason] = self.counts.stops.get(reason, 0) + 1
+        self.counts.active -= 1
+        self.activation = None
+        self.around.stops.ended(self)
 
     def _answer(self, turn: Turn, call: Call[Any], result: object, error: BaseException | None) -> BaseException | None:
         """End the call. Return the exception that supervision must decide on, if there is one."""
         what = "raised"
+        if error is None and turn.unsent:
+            error = RuntimeError(
+                f"{turn.unsent} was created but never sent, so it would do nothing. Await it, or send a call with "
+                "begin(). Put code that handlers share in a method without @command or @query."
+            )
         ending = error
         try:
             if error is None:
@@ -435,46 +511,70 @@ class Cell:
         call.fail(failure)
         return error
 
-    def _failed(self, turn: Turn, activation: Activation, error: BaseException) -> None:
+    def _failed(self, turn: Turn, call: Call[Any] | None, activation: Activation, error: BaseException) -> None:
         """Apply the class's strategy to an exception of the user's code."""
         around = self.around
         if isinstance(error, KeyboardInterrupt | SystemExit):
             # Raise it from a callback, so that it leaves the loop while the actor can still be stopped.
             around.loop.call_soon(_leave, error)
-        if turn.interruption and (activation.stop_reason or self.paused):
+        if turn.name in _STOPPING and self.is_forced:
+            around.stops.given_up.add(self)
+        if turn.interruption and (activation.stop_reason or self.is_forced):
             # The instance has to go anyway, and `interrupt` has logged that. A start's calls go to the next instance.
+            _undo(turn, activation)
             activation.stop(self.paused or "failed")
             return
+        if turn.name is _STARTED and isinstance(error, Rejected) and self._reject_calls(error):
+            self._must_restart = False
+            return
         self.counts.failures += 1
-        if turn.name is _STOPPED:
+        if turn.name in _STOPPING:
             _log.error("sharded.failed", actor=str(self.pid), handler=turn.name, exc_info=error)
             return
-        ruling = self._ruling(_as_exception(turn, error))
+        # An instance that only gets its own calls could restart itself without end.
+        ruling = self._ruling(turn, error, is_callers=call is not None and activation.is_called)
         self._history = ruling.history
         directive = ruling.directive
         _log.error("sharded.failed", actor=str(self.pid), handler=turn.name, directive=directive.value, exc_info=error)
         if turn.name is _STARTED:
             why = f"{_STARTED} raised {_described(_as_exception(turn, error))}"
-            for call in self.take_calls():
+            for waiting in self.take_calls():
                 failure = Unavailable(str(self.pid), why)
                 failure.__cause__ = error
-                call.fail(failure)
+                waiting.fail(failure)
         elif directive is Directive.RESUME:
             return
         else:
             self._must_restart = activation.stop_reason is None and not self.paused
+        _undo(turn, activation)
         activation.stop("failed")
-        if directive is Directive.RESTART:
-            self._back_off = around.loop.call_later(ruling.delay_s, self._end_back_off, context=around.variables)
-        else:
+        if directive is not Directive.RESTART:
             self._must_restart = False
+        elif ruling.delay_s:
+            self._back_off = around.loop.call_later(ruling.delay_s, self._end_back_off, context=around.variables)
 
-    def _ruling(self, error: Exception) -> Ruling:
+    def _reject_calls(self, rejection: Rejected) -> bool:
+        """Give the waiting calls the rejection of a start. Return False if the rejection cannot be sent."""
+        try:
+            _copy_of(rejection, str(self.pid))
+        except Exception:  # noqa: BLE001 - the checks of the user's classes may raise anything
+            return False
+        for call in self.take_calls():
+            call.fail(_copy_of(rejection, str(self.pid)))
+        return True
+
+    def _ruling(self, turn: Turn, error: BaseException, *, is_callers: bool) -> Ruling:
         around = self.around
         strategy = self.type.cls.supervision
+        exception = _as_exception(turn, error)
         try:
-            ruling = supervise(strategy, self._history, error, around.loop.time(), around.randomness.uniform())
-            return ruling._replace(directive=Directive(ruling.directive))
+            directive = Directive(strategy.decider(exception))
+            if directive is Directive.RESTART and turn.name is not _STARTED and _is_from_a_call(exception):
+                directive = Directive.RESUME
+            if directive is not Directive.RESTART or is_callers:
+                # A caller's bad input must neither delay the other callers, nor use up the restarts.
+                return Ruling(directive, 0.0, self._history)
+            return restart(strategy, self._history, around.loop.time(), around.randomness.uniform())
         except Exception as broken:  # noqa: BLE001 - the decider is the user's code too
             _log.error("sharded.failed", actor=str(self.pid), handler="the decider", exc_info=broken)
             return Ruling(Directive.STOP, 0.0, self._history)
@@ -485,17 +585,22 @@ class Cell:
 
     # ------------------------------------------------------------------------------------------------------- stopping
 
-    def pause(self, reason: StopReason) -> None:
-        """Stop the instance after its running turn, and keep the other calls waiting."""
+    def pause(self, reason: StopReason, *, is_forced: bool, is_held: bool) -> None:
+        """Keep the calls waiting. Unless the cell is held, stop the instance after its running turn."""
         self.paused = reason
-        self._must_restart = False
+        self.is_forced = is_forced
+        self.is_held = is_held
+        if not is_held:
+            self._must_restart = False
         turn = self.turn
-        if turn is not None and turn.name is not _STOPPED:
+        if is_forced and turn is not None and turn.name not in _STOPPING:
             turn.drained_s = self.around.loop.time() + self.around.settings.drain_timeout_s
         self.wake()
 
     def resume(self) -> None:
         self.paused = None
+        self.is_forced = False
+        self.is_held = False
         if self.turn is not None:
             self.turn.drained_s = inf
         self.wake()
@@ -505,7 +610,7 @@ class Cell:
         self._give_up_starting()
         if self.activation is not None:
             self.activation.stop("lease-lost")
-        if self.turn is not None and self.turn.name is not _STOPPED and not self.turn.interruption:
+        if self.turn is not None and self.turn.name not in _STOPPING and not self.turn.interruption:
             self._interrupt(self.turn, "its node has lost the lease of its shard")
         self.wake()
 
@@ -523,11 +628,23 @@ class Cell:
                 _log.error("sharded.not_cancelled", actor=str(self.pid), handler=turn.name, waited_s=_CANCEL_GRACE_S)
                 self._abandon()
         elif now_s >= turn.drained_s:
-            self._interrupt(turn, "its shard had to move, and it exceeded ShardedSettings.drain_timeout_s")
-        elif now_s >= turn.limit_s and turn.name is _STOPPED:
+            self._interrupt(turn, "its node had to stop, and it exceeded ShardedSettings.drain_timeout_s")
+        elif turn.name in _STOPPING and self._is_overdue(turn, now_s):
             self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
+        elif turn.name is _LAST_SAVE and not self.around.has_lease():
+            # The save waits for the journal, as the suspended instances do.
+            turn.limit_s = now_s + self.around.settings.handler_limit_s
         elif now_s >= turn.limit_s:
             self._interrupt(turn, "it exceeded ShardedSettings.handler_limit_s")
+
+    def _is_overdue(self, turn: Turn, now_s: float) -> bool:
+        """Return whether ``stop_timeout_s`` has passed, and applies."""
+        assert self.activation is not None
+        if now_s < turn.began_s + self.around.settings.stop_timeout_s:
+            return False
+        if self._is_hurried(self.activation):
+            return True
+        return turn.name is _STOPPED and self.around.has_lease() and bool(self.waiting_calls())
 
     def _interrupt(self, turn: Turn, why: str) -> None:
         _log.warning("sharded.cancelled", actor=str(self.pid), handler=turn.name, why=why)
@@ -591,10 +708,19 @@ def _has_call(queue: deque[Any] | None) -> bool:
     return bool(queue)
 
 
-def _start(cls: type[Any], activation: Activation) -> object:
+async def _load_and_start(cls: type[Any], activation: Activation) -> None:
+    assert activation.stored is not None
+    result = _start(cls, activation, await activation.stored.load())
+    if isawaitable(result):
+        await result
+
+
+def _start(cls: type[Any], activation: Activation, state: object = None) -> object:
     # The instance is bound first, so that its constructor can use `entity_id`.
     actor = object.__new__(cls)
     object.__setattr__(actor, "__activation__", activation)
+    if state is not None:
+        object.__setattr__(actor, "state", state)
     activation.actor = actor
     actor.__init__()
     return actor.started()
@@ -602,6 +728,23 @@ def _start(cls: type[Any], activation: Activation) -> object:
 
 def _stop(activation: Activation) -> object:
     return activation.actor.stopped()
+
+
+def _is_unsaved(activation: Activation) -> bool:
+    return activation.stored is not None and activation.stored.is_unsaved()
+
+
+def _undo(turn: Turn, activation: Activation) -> None:
+    """Undo a failed handler's or timer's changes to a stored state, so that the last save has only the others."""
+    if activation.stored is not None and turn.name is not _STARTED and turn.name not in _STOPPING:
+        activation.stored.undo()
+
+
+def _is_from_a_call(error: BaseException) -> bool:
+    """Return whether an exception only reports that the actor's own calls have failed."""
+    if isinstance(error, BaseExceptionGroup):
+        return cast("BaseExceptionGroup[BaseException]", error).split(CallError)[1] is None
+    return isinstance(error, CallError)
 
 
 def _copy_of_reply(call: Call[Any], reply: object) -> object:

@@ -63,7 +63,7 @@ def break_cycles(
             # A reply may be on its way, and have been overtaken. So the cycle must last from one check to the next.
             has_lasted = before.get(call) is cycle.first
             if (has_lasted and cycle.is_awaited) or _is_hopeless(call, now_s):
-                call.fail(_error(turn, cycle))
+                call.fail(cycle_error(turn, cycle.actors))
             break
 
 
@@ -98,10 +98,11 @@ def _cycles(call: Call[Any], is_own: bool, reached: dict[str, _Path]) -> Iterato
             yield _Path(path.first, actors, path.is_awaited and all(awaits for _, awaits in callers[place:]))
 
 
-def _error(turn: Turn, cycle: _Path) -> Unavailable:
+def cycle_error(turn: Turn, actors: tuple[str, ...]) -> Unavailable:
+    """Return the error for the call that closes a cycle through these other actors."""
     own = str(turn.pid)
     remedy = "Send one of the calls with begin(), and do not wait for its reply"
-    if not cycle.actors:
+    if not actors:
         remedy = "Put code that handlers share in a method without @command or @query"
-    shown = " -> ".join((own, *cycle.actors, own))
+    shown = " -> ".join((own, *actors, own))
     return Unavailable(own, f"it handles one call at a time, and {turn.name} waits in the cycle {shown}. {remedy}")

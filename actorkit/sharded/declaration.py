@@ -22,12 +22,15 @@ SHARDED_QUERY: Final = Kind(name="sharded query", writes=True, is_sharded=True)
 class ShardedType:
     """One class of sharded actors: its name, its idle time and its handlers."""
 
-    def __init__(self, cls: type[Any], name: str, idle_s: float, namespace: Mapping[str, Any]) -> None:
+    def __init__(
+        self, cls: type[Any], name: str, idle_s: float, namespace: Mapping[str, Any], *, has_stop_hook: bool
+    ) -> None:
         if not isinstance(name, str) or not name or "/" in name:
             raise DeclarationError(f"{name!r} is not a valid name for an actor. Use a non-empty name without a slash.")
         self.cls = cls
         self.name = name
         self.idle_s = idle_s
+        self.has_stop_hook = has_stop_hook
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}
@@ -40,8 +43,8 @@ class ShardedType:
                 self._add(method, cast("HandlerDeclaration[Any, ..., Any]", member), namespace)
             elif isinstance(member, Published):
                 raise DeclarationError(
-                    f"{cls.__qualname__}.{method} is @published, but a ShardedActor stores nothing that a view could "
-                    "follow. Make it a @query, or use a Presence."
+                    f"{cls.__qualname__}.{method} is @published, but no view can follow a ShardedActor. "
+                    "Make it a @query, or use a Presence."
                 )
 
     def _add(self, method: str, member: HandlerDeclaration[Any, ..., Any], namespace: Mapping[str, Any]) -> None:

@@ -12,6 +12,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from contextvars import copy_context
 from itertools import islice
+from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from actorkit.cluster.member import Status
 from actorkit.errors import ActorkitError, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
-from actorkit.persistence.calls import Call, Handler
+from actorkit.persistence.calls import Call, Handler, on_unsent
 from actorkit.sharded.cell import Cell, Surroundings
 from actorkit.sharded.counts import Counts, InstanceInfo
 from actorkit.sharded.cycles import break_cycles, note_caller
@@ -31,9 +32,10 @@ from actorkit.sharded.declaration import ShardedType
 from actorkit.sharded.fences import FenceSource
 from actorkit.sharded.moves import Moves
 from actorkit.sharded.registry import Registry
+from actorkit.sharded.remote_cycles import PROBE, RemoteCycles
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
-from actorkit.sharded.turn import Turn, current_turn
+from actorkit.sharded.turn import Turn, current_turn, note_unsent
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -44,6 +46,10 @@ _CHECK_S: Final = 0.1
 _POLL_S: Final = 0.01
 _CROWD_CHECKS: Final = 64
 """The number of cells to look at when a new one needs room."""
+_GIVEN_UP: Final = (
+    "These instances have not finished stopped() or their last save. Save more often, or raise "
+    "ShardedSettings.stop_all_timeout_s and stop_timeout_s, and the process's grace period."
+)
 
 
 class ShardedHost:
@@ -73,7 +79,6 @@ class ShardedHost:
         self._counts: dict[str, Counts] = {}
         self._stops = Stops(self._loop)
         self.stopping = self._stops.running
-        self._moves = Moves(self._by_shard, self._stops, settings, handoffs_max=sharding.handoffs_max)
         self._fences = FenceSource(region.services, timeout_s=sharding.acquire_timeout_s)
         self._around = Surroundings(
             loop=self._loop,
@@ -89,6 +94,16 @@ class ShardedHost:
             forget=self._forget,
         )
         self._around.variables.run(current_turn.set, None)
+        self._around.variables.run(on_unsent.set, note_unsent)
+        self._moves = Moves(
+            self._by_shard,
+            self._around.busy,
+            self._stops,
+            settings,
+            handoffs_max=sharding.handoffs_max,
+            is_leaving=lambda: cluster.myself.status is Status.LEAVING,
+        )
+        self._remote_cycles = RemoteCycles(region, self._turn_of, self._loop)
         self._waited_for = self._describe_wait
         self._checker: asyncio.TimerHandle | None = None
         self._lease_timer: asyncio.TimerHandle | None = None
@@ -102,9 +117,11 @@ class ShardedHost:
             registered=self._registry.check_entity,
             may_hand_off=self._may_hand_off,
             waits_for_hand_off=lambda: bool(self._moves.pauses),
+            puts_off=lambda shard: self._moves.is_put_off(shard, self._loop.time()),
         )
         cluster.subscribe(self._heartbeat_answered)
         cluster.subscribe(self._keep_entities_served)
+        cluster.subscribe(self._limit_stops)
 
     # ---------------------------------------------------------------------------------------------------------- types
 
@@ -116,6 +133,8 @@ class ShardedHost:
         return self._registry.has(name)
 
     def handler(self, type_name: str, name: str) -> Handler:
+        if name == PROBE.name:
+            return PROBE
         return self._registry.handler(type_name, name)
 
     # ---------------------------------------------------------------------------------------------------------- calls
@@ -126,7 +145,7 @@ class ShardedHost:
         if turn is not None and not turn.has_ended and call.remote is None:
             note_caller(turn, call)
         cell = self._cells.get(call.pid)
-        if cell is None:
+        if cell is None or call.handler is PROBE:
             return False
         shard = cell.shard
         # A cell can outlive a tenure, so earlier calls may be on their way back from another owner.
@@ -153,6 +172,9 @@ class ShardedHost:
         """Queue a routed call. No handler runs in here, because its own calls would overtake those in the router."""
         if self._is_closed:
             self._turn_away(call)
+            return
+        if call.handler is PROBE:
+            self._remote_cycles.answer(call)
             return
         cell = self._cells.get(call.pid) or self._create(shard, call)
         if cell is not None:
@@ -228,7 +250,9 @@ class ShardedHost:
         for cell in list(self._around.busy):
             turn = cell.turn
             if turn is not None and turn.calls:
-                break_cycles(turn, cell.waiting_calls(), self._turn_of, now_s)
+                waiting = cell.waiting_calls()
+                break_cycles(turn, waiting, self._turn_of, now_s)
+                self._remote_cycles.watch(turn, waiting, now_s)
             cell.check(now_s)
 
     def _turn_of(self, pid: PersistenceId) -> Turn | None:
@@ -238,19 +262,27 @@ class ShardedHost:
         return cell.turn
 
     def _watch_lease(self) -> None:
-        """Stop all instances when the lease ends. Another node may take their shards soon afterwards."""
+        """While the lease has expired, the instances are suspended. Stop them once they may have successors."""
         self._lease_timer = None
         if not self._cells:
             return
         left_s = self._cluster.lease_left_s
-        if left_s > 0:
+        if left_s > 0 or not self._may_be_replaced():
             delay_s = max(left_s, 0.001)
+            if left_s <= 0:
+                delay_s = _CHECK_S
             self._lease_timer = self._loop.call_later(delay_s, self._watch_lease, context=self._around.variables)
         elif not self._has_lost_lease:
             self._has_lost_lease = True
             _log.warning("sharded.lease_lost", instances=sum(each.active for each in self._counts.values()))
             for cell in self._cells.values():
                 cell.lose()
+
+    def _may_be_replaced(self) -> bool:
+        """A connected node reports the shards that it takes. An unreachable one could take them unnoticed."""
+        if self._region.leases.is_displaced:
+            return True
+        return any(member.owns and not member.reachable for member in self._cluster.members)
 
     def _heartbeat_answered(self) -> None:
         if not self._cluster.valid() or self._is_closed:
@@ -272,6 +304,11 @@ class ShardedHost:
         if self._cells and self._cluster.myself.status is Status.LEAVING and not self._cluster.up:
             self._region.leases.take_free_shards()
 
+    def _limit_stops(self) -> None:
+        is_stopping = self._moves.is_node_stopping or self._cluster.myself.status is Status.LEAVING
+        if is_stopping and self._stops.until_s == inf:
+            self._stops.until_s = self._loop.time() + self._settings.stop_all_timeout_s
+
     def drop(self, shard: Shard) -> list[Call[Any]]:
         """Stop the instances of a shard that has gone, if any are left. Return the calls that have not run."""
         calls: list[Call[Any]] = []
@@ -284,6 +321,7 @@ class ShardedHost:
     async def stop(self) -> None:
         """Stop the instances that no hand-off has stopped, while the node's entities are still served."""
         self._moves.is_node_stopping = True
+        self._limit_stops()
         self._keep_entities_served()
         try:
             # A list, so that every shard is asked.
@@ -298,6 +336,9 @@ class ShardedHost:
                 for call in cell.take_calls():
                     self._turn_away(call)
                 cell.close()
+            if self._stops.given_up:
+                _log.error("sharded.saves_given_up", count=len(self._stops.given_up), hint=_GIVEN_UP)
+            await self._remote_cycles.close()
             await self._fences.close()
 
     def _turn_away(self, call: Call[Any]) -> None:

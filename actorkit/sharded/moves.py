@@ -7,11 +7,18 @@ shard has gone, the region routes them to the next owner, in order.
 A running turn may wait for a call to a paused actor, whose shard in turn waits for that turn or for one like it. So
 calls from other actors' turns still *pass* while a turn of the shard waits for an actor. That may start an instance
 again, which is then stopped again. No call passes after a fixed time, so that the pause ends.
+
+Only a node that stops *forces* a move, and cancels long turns. Any other move waits for them:
+
+1. The shard's cells are *held* until its running turns have ended. They begin no turn, and keep their instances.
+2. If a turn takes longer than ``drain_timeout_s``, the move is *put off* until that turn has ended. The shard is in
+   full service meanwhile.
+3. Long turns may overlap without end. So after ``handler_limit_s`` the pause stays, and calls wait for those turns too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +26,7 @@ from actorkit.sharded.activation import StopReason
 from actorkit.sharded.cell import Cell
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
+from actorkit.sharded.turn import Turn
 from actorkit.sharding.shard import Shard
 
 _BURST_CELLS: Final = 400
@@ -36,15 +44,30 @@ class _Pause:
     began_s: float
     asked_s: float
     cells: int
+    held_s: float
+    """When the cells were last held, or else ``began_s``."""
+    is_forced: bool
+    is_held: bool
 
 
 class Moves:
-    """The paused shards of one node. ``cells`` has the cells of each shard."""
+    """The paused shards of one node. ``cells`` has the cells of each shard, and ``busy`` those that have a task."""
 
     def __init__(
-        self, cells: Mapping[Shard, Collection[Cell]], stops: Stops, settings: ShardedSettings, *, handoffs_max: int
+        self,
+        cells: Mapping[Shard, Collection[Cell]],
+        busy: Collection[Cell],
+        stops: Stops,
+        settings: ShardedSettings,
+        *,
+        handoffs_max: int,
+        is_leaving: Callable[[], bool],
     ) -> None:
         self._cells = cells
+        self._busy = busy
+        self._settings = settings
+        self._is_leaving = is_leaving
+        self._put_off_until_s: dict[Shard, float] = {}
         self._stops = stops
         self._passing_s = settings.drain_timeout_s + settings.stop_timeout_s
         self._handoffs_max = handoffs_max
@@ -52,25 +75,64 @@ class Moves:
         self.is_node_stopping = False
         self._last_pause_s = 0.0
 
+    @property
+    def _is_forced(self) -> bool:
+        return self.is_node_stopping or self._is_leaving()
+
+    def _turns(self, shard: Shard) -> list[Turn]:
+        cells = min(self._cells.get(shard, ()), self._busy, key=len)
+        return [cell.turn for cell in cells if cell.turn is not None and cell.shard is shard]
+
+    def is_put_off(self, shard: Shard, now_s: float) -> bool:
+        """Return whether the shard stays in service, because its move would have to wait for a long turn."""
+        if self._is_forced:
+            return False
+        settings = self._settings
+        longest_s = max((now_s - turn.began_s for turn in self._turns(shard)), default=0.0)
+        if longest_s < settings.drain_timeout_s:
+            return False
+        until_s = self._put_off_until_s.setdefault(shard, now_s + settings.handler_limit_s)
+        # A call that runs for hours must not keep the shard's other calls waiting.
+        return now_s < until_s or longest_s > settings.handler_limit_s
+
     def is_stopped(self, shard: Shard, now_s: float) -> bool:
         """Pause a shard when its turn has come. Return True once it has no instance."""
         cells = self._cells.get(shard, ())
         pause = self.pauses.get(shard)
         if pause is not None:
             pause.asked_s = now_s
+            self._advance(shard, pause, now_s)
         elif cells and self._has_room(now_s):
             reason: StopReason = "moved"
             if self.is_node_stopping:
                 reason = "node-stopping"
-            self.pauses[shard] = _Pause(reason, now_s, now_s, len(cells))
+            is_held = not self._is_forced and bool(self._turns(shard))
+            self.pauses[shard] = _Pause(reason, now_s, now_s, len(cells), now_s, self._is_forced, is_held)
             self._last_pause_s = now_s
-            for cell in cells:
-                cell.pause(reason)
+            self._pause_cells(shard)
         elif cells:
             return False
         return all(cell.is_quiet for cell in cells)
 
+    def _advance(self, shard: Shard, pause: _Pause, now_s: float) -> None:
+        """Let the instances stop once the turns from before the pause have ended, or the node has begun to stop."""
+        if pause.is_held:
+            pause.held_s = now_s
+        if self._is_forced and not pause.is_forced:
+            pause.is_forced = True
+        elif not pause.is_held or not all(turn.is_late for turn in self._turns(shard)):
+            return
+        pause.is_held = False
+        self._pause_cells(shard)
+
+    def _pause_cells(self, shard: Shard) -> None:
+        pause = self.pauses[shard]
+        for cell in self._cells.get(shard, ()):
+            cell.pause(pause.reason, is_forced=pause.is_forced, is_held=pause.is_held)
+
     def _has_room(self, now_s: float) -> bool:
+        if self._stops.is_time_up:
+            return True
         if self._stops.moving:
             return False
         recent = {shard: pause for shard, pause in self.pauses.items() if now_s < pause.began_s + _PACED_S}
@@ -88,6 +150,8 @@ class Moves:
         pause = self.pauses.get(cell.shard)
         if pause is not None:
             cell.paused = pause.reason
+            cell.is_forced = pause.is_forced
+            cell.is_held = pause.is_held
 
     def nested_call_arrived(self, cell: Cell, now_s: float) -> None:
         """Let a call from another actor pass at once if a turn from before the pause may wait for it.
@@ -110,13 +174,16 @@ class Moves:
         if self.is_node_stopping:
             # The hooks of the last shard may call an actor of the first.
             return now_s >= self._last_pause_s + self._passing_s
-        return now_s >= self.pauses[shard].began_s + self._passing_s
+        return now_s >= self.pauses[shard].held_s + self._passing_s
 
     def check(self, now_s: float) -> None:
         """Resume the shards that stay after all, and let the calls pass that the others may wait for."""
+        for shard in [shard for shard in self._put_off_until_s if shard.belongs_to is None or not shard.epoch]:
+            del self._put_off_until_s[shard]
         for shard, pause in list(self.pauses.items()):
             cells = self._cells.get(shard, ())
             is_staying = shard.belongs_to is None or now_s > pause.asked_s + _FORGOTTEN_S
+            is_staying = is_staying or self.is_put_off(shard, now_s)
             if is_staying and not shard.draining and not self.is_node_stopping:
                 self.end(shard)
             elif self._may_pass(shard, now_s, late_turns_count=True):

@@ -24,12 +24,21 @@ class ShardedSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     drain_timeout_s: float = 3.0
-    """How long a hand-off or a stopping node waits for an actor's running call, before it cancels the call. Calls to
-    the shard's other sharded actors wait meanwhile, so keep it below their deadlines. Entities are served as usual.
+    """How long a stopping node waits for an actor's running call, before it cancels the call. A move to a joining
+    node is put off instead. Calls to the shard's other sharded actors wait meanwhile, so keep it below their deadlines.
+    Entities are served as usual.
     """
 
     stop_timeout_s: float = 3.0
-    """The time after which `stopped` is cancelled."""
+    """The time after which `stopped` is cancelled, if its node stops or has lost its shard, or calls wait for the next
+    instance. In the first two cases the last save of a stored state gets the same time. Otherwise `handler_limit_s`
+    applies.
+    """
+
+    stop_all_timeout_s: float = 40.0
+    """The time from the beginning of a node's stop after which its remaining instances end without `stopped` and
+    without a save. The node logs their number. Keep it 15 s below the time after which the process is killed.
+    """
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:

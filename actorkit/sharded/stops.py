@@ -3,7 +3,9 @@
 Thousands of instances may have to stop at once, and each may save to an entity. If all hooks began together, their
 saves would wait for each other until the hooks were cancelled. So a hook begins only while the *load* is low. The load
 is the number of hooks that have just begun, plus their unanswered calls to entities. A hook that waits for anything
-else, such as a dead device, soon ceases to count.
+else, such as a dead device, soon ceases to count. The last save of a stored state counts as part of the hook.
+
+A stopping node has limited time for all its hooks. It then gives up the rest, and logs their number.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from contextvars import Context
+from math import inf
 from typing import Any, Final, Protocol, TypeVar
 
 K = TypeVar("K")
@@ -42,10 +45,18 @@ class Stops:
         self.moving: OrderedDict[Stopper, None] = OrderedDict()
         """The waiting cells of paused shards. They go first, because calls wait for their shards."""
         self._staying: OrderedDict[Stopper, None] = OrderedDict()
+        self.until_s = inf
+        """The time after which a stopping node begins no further hook."""
+        self.given_up: set[Stopper] = set()
+        """The cells whose hook or last save was skipped, was cancelled or has failed while the node stops."""
+
+    @property
+    def is_time_up(self) -> bool:
+        return self._now_s() >= self.until_s
 
     @property
     def _has_room(self) -> bool:
-        return len(self._just_begun) + len(self._calls) < _LOAD_MAX
+        return len(self._just_begun) + len(self._calls) < _LOAD_MAX or self.is_time_up
 
     def may_begin(self, cell: Stopper, *, is_moving: bool, is_urgent: bool) -> bool:
         """Return True if the cell's hook begins now. Otherwise the cell is woken when there is room."""
@@ -66,6 +77,7 @@ class Stops:
 
     def ended(self, cell: Stopper) -> None:
         self.running.discard(cell)
+        self.moving.pop(cell, None)
         self._just_begun.pop(cell, None)
         self._fill()
 

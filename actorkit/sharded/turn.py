@@ -1,4 +1,4 @@
-"""A turn is one run of the user's code: a handler, a timer's function, ``started`` or ``stopped``.
+"""A turn is one run of the user's code: a handler, a timer's function, a hook or the last save.
 
 The turns of a busy actor share one task, because a task for each would limit the actor to one call per turn of the
 event loop. Each still has context variables of its own, so that nothing leaks from one caller's call into the next.
@@ -32,12 +32,16 @@ class Turn:
     """The calls to sharded actors that the turn has made. Some may have ended."""
     suspects: dict[Call[Any], Call[Any]] | None = None
     """The waiting calls that seemed to be in a cycle at the last check, each with this turn's call in it."""
+    probe_s = 0.0
+    """The earliest time for the next search for a cycle across nodes."""
     drained_s = inf
-    """The time at which the turn is cancelled because its shard must move."""
+    """The time at which the turn is cancelled because its node stops."""
     interruption = ""
     """Why actorkit has cancelled the turn, if it has."""
     is_late = False
     """True if the turn began after its shard had begun to move."""
+    unsent = ""
+    """The description of a call that the handler has made, and has dropped without sending it."""
     is_use = True
     """False for a timer that does not keep its actor alive."""
 
@@ -48,6 +52,7 @@ class Turn:
         function: Callable[..., Any],
         args: tuple[Any, ...],
         variables: Context,
+        began_s: float,
         limit_s: float,
     ) -> None:
         self.pid = pid
@@ -56,6 +61,7 @@ class Turn:
         self.args = args
         self.context = variables.copy()
         self.context.run(current_turn.set, self)
+        self.began_s = began_s
         self.limit_s = limit_s
         """The loop's time at which the turn is cancelled, or abandoned if it was cancelled before."""
         self.task: asyncio.Task[None] | None = None
@@ -68,6 +74,13 @@ class Turn:
             return []
         self.calls = [call for call in self.calls if not call.has_ended]
         return self.calls
+
+    def awaited_call(self) -> Call[Any] | None:
+        """Return the open call to a sharded actor that the turn itself awaits, if there is one."""
+        for call in self.open_calls():
+            if call.callers[-1][1] and not call.future.done():
+                return call
+        return None
 
     def keep(self, result: Awaitable[Any]) -> None:
         """Keep what the function has returned, for ``finish``."""
@@ -115,6 +128,13 @@ class Turn:
             self.calls = self.suspects = None
         # The context refers to the turn, so without this each turn would be left to the garbage collector.
         del self.context, self.function, self.args
+
+
+def note_unsent(call: str) -> None:
+    """Tell the running turn that it has dropped an unsent call."""
+    turn = current_turn.get()
+    if turn is not None:
+        turn.unsent = call
 
 
 async def _awaited(result: Awaitable[Any]) -> Any:

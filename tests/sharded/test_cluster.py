@@ -11,7 +11,7 @@ from actorkit._util.strain import Strain
 from actorkit.errors import ActorFailed
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import outcome
-from tests.sharded.actors import Busy, Probe, Shelf, details, forever, hooks, keep_items_on_shelves, life, seen
+from tests.sharded.actors import IDLE_S, Busy, Probe, Shelf, details, forever, hooks, keep_items_on_shelves, life, seen
 from tests.sharded.clusters import NODES, call, check_instances, ids_on, leave, neighbour_of
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
@@ -206,16 +206,39 @@ async def test_instances_stop_when_the_lease_ends_before_their_successors_start(
     check_instances(may_overlap=False)
 
 
-async def test_a_lone_node_starts_its_actors_again_when_the_journal_is_back(start):
-    cluster = await start(nodes=1)
-    await call(cluster, "node-1", "p", lambda probe: probe.add(1))
-    cluster.begin("store_unreachable", "node-1")
-    await until(lambda: details("stopped"))
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_an_outage_suspends_the_instances_of_nodes_that_keep_their_shards(start, nodes):
+    cluster = await start(nodes=nodes)
+    running = call(cluster, "node-1", "p", lambda probe: probe.add_slowly.options(deadline_s=20)(1, seconds=6))
+    await until(lambda: details("add"))
+    for node in NODES[:nodes]:
+        cluster.begin("store_unreachable", node)
+    assert await running == 1
     assert "lease" in (await call(cluster, "node-1", "p", lambda probe: probe.add(2))).why
     waiting = call(cluster, "node-1", "p", lambda probe: probe.add(3))
     await cluster.heal()
-    assert await waiting == 1
-    check_instances(may_overlap=False)
+    assert await waiting == 2
+    assert life("p") == ["started", "add", "add"]
+
+
+async def test_an_idle_stop_waits_for_the_end_of_an_outage(start):
+    keep_items_on_shelves()
+    cluster = await start(nodes=1)
+    await call(cluster, "node-1", "p", lambda probe: probe.add(1))
+    cluster.begin("store_unreachable", "node-1")
+    await asyncio.sleep(IDLE_S + 10)
+    await cluster.heal()
+    await until(lambda: details("stopped") == ["idle"])
+    assert await call(cluster, "node-1", "p", lambda probe: probe.read()) == [1]
+
+
+async def test_a_node_that_is_cut_off_from_everything_stops_its_instances(start):
+    cluster = await start()
+    id = (await ids_on(cluster, "node-3"))[0]
+    await call(cluster, "node-1", id, lambda probe: probe.add(1))
+    cluster.begin("store_unreachable", "node-3")
+    cluster.partition("node-3")
+    await until(lambda: details("stopped") == ["lease-lost"], within_s=4)
 
 
 @pytest.mark.parametrize("fault", ["pause", "suspend"])

@@ -31,6 +31,7 @@ from actorkit import (
     by_range,
     command,
     dependency,
+    field,
     inject,
     progress,
     publish,
@@ -213,6 +214,29 @@ class Kiosk(ShardedActor, idle=timedelta(days=1)):
         self.visits.append(visit)
         stamps = await self.system.get(StampCard, card).stamp.options(idempotency_key=key)(1)
         return self.fence, list(self.visits), stamps
+
+
+class Parcels(State):
+    names: list[str] = field(default_factory=list)
+
+
+class Locker(ShardedActor[Parcels], idle=timedelta(days=1)):
+    @command
+    async def put(self, parcel: str, *, saves: bool = True) -> list[str]:
+        """A parcel that is already there is not added again, so a client may repeat the call."""
+        if parcel not in self.state.names:
+            self.state.names.append(parcel)
+        if saves:
+            await self.save()
+        return self.state.names
+
+    @command
+    async def empty(self) -> None:
+        await self.delete()
+
+    @query
+    def parcels(self) -> list[str]:
+        return self.state.names
 
 
 @dependency

@@ -258,6 +258,12 @@ async def cards_have_their_latest_state(model: Model, real: Deployment) -> None:
 
 
 @check
+async def lockers_have_every_saved_parcel(model: Model, real: Deployment) -> None:
+    for id in sorted(model.used_lockers):
+        assert await real.node.locker(id).parcels() == model.journal.lockers.get(id, []), id
+
+
+@check
 async def a_snapshot_has_every_balance(model: Model, real: Deployment) -> None:
     if shoppers := model.journal.shoppers:
         accounts = await atomically(*(real.node.shopper(id).account() for id in shoppers))
@@ -500,6 +506,7 @@ async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
     assert [row.id for row in await find_entities(store, "StampCard", limit=100)] == sorted(model.journal.cards)
     counts = {each.type: each.entities for each in await count_entities(store)}
     assert counts.pop("StampCard", 0) == len(model.journal.cards)
+    assert counts.pop("Locker.state", 0) == len(model.journal.lockers)
     assert counts == (
         {"Shopper": len(living)} if living and any(each.events for each in model.journal.shoppers.values()) else {}
     )

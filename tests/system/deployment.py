@@ -20,6 +20,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.partitioned.groups import home_of
@@ -48,7 +49,7 @@ SHARDS = 3
 """Each shopper has a shard of its own."""
 POLL_S = 0.05
 _LEASE_S = 120.0
-_CLASSES = app.Shopper, app.ShopBasket, app.StampCard, app.Kiosk, Schedule
+_CLASSES = app.Shopper, app.ShopBasket, app.StampCard, app.Kiosk, app.Locker, Schedule
 
 
 def _settings() -> SystemSettings:
@@ -98,6 +99,9 @@ class Node:
 
     def card(self, id: str) -> Any:
         return self.system.get(app.StampCard, id)
+
+    def locker(self, id: str) -> Any:
+        return self.system.get(app.Locker, id)
 
     def run(self, workflow: str, id: str) -> Any:
         return self.system.get(self.release.WORKFLOWS[workflow], id)
@@ -373,6 +377,29 @@ class Deployment:
         await self.add_node(outwait_members=True)
         while any(each.node == system.node for other in self.nodes for each in other.system.members):
             await self._skip_third_of_lease()
+
+    async def replace(self, system: ActorSystem) -> None:
+        """Ends a node without a farewell, and starts another."""
+        fuse = Fuse(0, is_stored=False)
+        fuse.victim.set_result(system)
+        await self._replace_victim(fuse)
+
+    @asynccontextmanager
+    async def without_leases(self) -> AsyncIterator[None]:
+        """No heartbeat reaches the journal, and all leases have ended."""
+
+        async def unreachable(*_: object, **__: object) -> None:
+            raise JournalUnavailable("The database is down.")
+
+        clusters = [node.system.clustering.cluster for node in self.nodes]
+        with pytest.MonkeyPatch.context() as patch:
+            for node in self.nodes:
+                patch.setattr(node.system.store, "announce", unreachable)
+            self.outlast_leases()
+            yield
+        for cluster in clusters:
+            cluster.look()
+        await until(lambda: all(cluster.valid() for cluster in clusters), "all leases are valid again")
 
     async def probe_partitions(self) -> None:
         """Ends the probes that began during an outage. One could otherwise report it after the checks have begun."""

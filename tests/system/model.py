@@ -178,6 +178,8 @@ class Journal:
     basket_versions: Counter[str] = field(default_factory=Counter)
     cards: dict[str, int] = field(default_factory=dict)
     """The stamps on each card that exists."""
+    lockers: dict[str, list[str]] = field(default_factory=dict)
+    """The parcels in each locker that exists."""
     cards_changed_h: dict[str, int] = field(default_factory=dict)
     runs: dict[str, Run] = field(default_factory=dict)
     bookings: dict[str, list[Run]] = field(default_factory=dict)
@@ -246,6 +248,7 @@ class Model:
         self.last_stamp: tuple[str, int, str, int] | None = None
         """The card, stamps, key and hour of the call that a client may retry."""
         self.used_cards: set[str] = set()
+        self.used_lockers: set[str] = set()
         self.online: dict[tuple[object, str], int] = {}
         """The value that each node holds for a shopper, oldest first. Neither a backup nor a restart keeps it."""
         self.van: tuple[object, int] | None = None
@@ -357,6 +360,11 @@ class Model:
             self.journal.cards_changed_h[card] = self.now_h
             self.journal.replies[key] = self.journal.cards[card]
         return self.journal.replies[key]
+
+    def put_parcel(self, locker: str, parcel: str) -> list[str]:
+        self.used_lockers.add(locker)
+        self.journal.lockers.setdefault(locker, []).append(parcel)
+        return self.journal.lockers[locker]
 
     def redeem(self, card: str, shopper: str) -> None:
         self.journal.cards_changed_h[card] = self.now_h

@@ -8,8 +8,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from itertools import count, cycle
+from typing import Any
 
 import httpx
+import pytest
 import sqlalchemy as sa
 
 import actorkit
@@ -18,6 +20,7 @@ from actorkit.errors import JournalError, OutcomeUnknown, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
 from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
+from actorkit.sharded.stored_state import StoredState
 from tests.http.servers import client_of, next_page, stream, with_aiohttp
 from tests.support.waiting import until
 from tests.system import application as app
@@ -31,6 +34,7 @@ from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, STEPS, Model, Payment,
 SHOPPERS = ["ann", "bob", "cyd"]
 CARDS = ["card-1", "card-2"]
 KIOSKS = ["kiosk-1", "kiosk-2", "kiosk-3"]
+LOCKERS = ["locker-1", "locker-2", "locker-3"]
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
 OPEN = "permit", "approval", "held", "child", "timer"
 FLYERS = ["flyer-1", "flyer-2"]
@@ -317,6 +321,68 @@ async def visit_kiosk(model: Model, real: Deployment, kiosk: str, card: str) -> 
         assert real.is_crashing or not known, "The kiosk has lost its memory without a cause."
         assert fence > real.kiosk_fences.get(kiosk, 0)
     real.kiosk_fences[kiosk] = fence
+
+
+async def _until_answered(real: Deployment, call: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeats a call to a sharded actor. Only a crash may fail it."""
+    for _ in range(10 * real.is_crashing):
+        with suppress(OutcomeUnknown, Unavailable):
+            return await call()
+    return await call()
+
+
+@operation(locker=LOCKERS, weight=3)
+async def put_parcel(model: Model, real: Deployment, locker: str) -> None:
+    parcels = await _until_answered(real, lambda: real.node.locker(locker).put(model.request))
+    assert parcels == model.put_parcel(locker, model.request)
+
+
+@operation(locker=lambda model: list(model.journal.lockers))
+async def empty_locker(model: Model, real: Deployment, locker: str) -> None:
+    await _until_answered(real, real.node.locker(locker).empty)
+    del model.journal.lockers[locker]
+
+
+@operation(locker=LOCKERS, event=["move", "outage"], weight=2)
+async def leave_parcel_unsaved(model: Model, real: Deployment, locker: str, event: str) -> None:
+    """A change that is only in memory outlasts both events."""
+    parcel = f"{model.request}-unsaved"
+    assert await real.node.locker(locker).put(parcel, saves=False) == model.put_parcel(locker, parcel)
+    if event == "move":
+        await toggle_second_node.function(model, real)
+    else:
+        async with real.without_leases():
+            with pytest.raises((Unavailable, OutcomeUnknown)):
+                await real.node.locker(locker).parcels.options(deadline_s=0.3)()
+    await put_parcel.function(model, real, locker)
+
+
+@operation(locker=LOCKERS, successor=["reads", "saves"], weight=2)
+async def freeze_amid_save(model: Model, real: Deployment, locker: str, successor: str) -> None:
+    """A node freezes as it sends a save, which arrives after a successor has started. One process cannot freeze a node.
+
+    So the save is held back, the node is replaced, and another node delivers the save.
+    """
+    frozen: asyncio.Future[tuple[Any, tuple[Any, ...]]] = asyncio.get_running_loop().create_future()
+
+    def hold_back(stored: Any, command: str, *args: Any) -> Awaitable[Any]:
+        assert command == "save"
+        frozen.set_result((stored._instance.actor.system, args))
+        return asyncio.Event().wait()
+
+    await put_parcel.function(model, real, locker)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(StoredState, "_call", hold_back)
+        late = real.node.locker(locker).put.begin(f"{model.request}-late")
+        system, args = await frozen
+    await real.replace(system)
+    with pytest.raises(OutcomeUnknown):
+        await late
+    if successor == "saves":
+        model.requests += 1
+        await put_parcel.function(model, real, locker)
+    await checks.lockers_have_every_saved_parcel(model, real)
+    assert await real.node.system.get(app.Locker.__state_actor__, locker).save(*args) is None
 
 
 @operation(order=unused("buy", ORDERS), shopper=SHOPPERS, weight=3)
@@ -980,7 +1046,7 @@ def _work_to_crash(model: Model) -> list[Operation]:
     work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
     work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
     work += [book, pay_out, pay_out, give_up, try_again, fork_booking, fork_booking, fork_payout, rewind_payout]
-    work += [stamp, buy_stamp, redeem, visit_kiosk]
+    work += [stamp, buy_stamp, redeem, visit_kiosk, put_parcel, empty_locker]
     return [each for each in work if each.is_possible(model)]
 
 

@@ -103,6 +103,12 @@ ON_SQLITE: dict[str, list[Step]] = {
         *(op.visit_kiosk(each, "card-2") for each in op.KIOSKS), op.release("at once"),
         op.visit_kiosk("kiosk-1", "card-1"), op.restore(), op.visit_kiosk("kiosk-1", "card-1"),
     ],
+    "a stored actor keeps its saves through moves, an outage, a restore and a deletion": [
+        op.put_parcel("locker-1"), op.leave_parcel_unsaved("locker-1", "outage"), op.back_up(),
+        op.leave_parcel_unsaved("locker-2", "move"), op.leave_parcel_unsaved("locker-3", "outage"),
+        op.leave_parcel_unsaved("locker-3", "move"), op.empty_locker("locker-1"), op.restore(),
+        op.put_parcel("locker-1"), op.pass_time(31), op.retention(), op.put_parcel("locker-1"),
+    ],
     "a deleted entity leaves the old version of a table": [
         op.deposit("ann", 10), op.release("at once"), op.close_account("ann"),
     ],
@@ -133,6 +139,11 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.crash_during(op.buy_stamp("card-1", "ann", 0), 1, "after"),
         op.crash_during(op.visit_kiosk("kiosk-1", "card-1"), 1, "after"),
         op.crash_during(op.redeem("card-1", "bob"), 2, "before"),
+    ],
+    "a stored actor keeps its saves through crashes and freezes": [
+        op.crash_during(op.put_parcel("locker-1"), 2, "after"), op.freeze_amid_save("locker-1", "reads"),
+        op.toggle_second_node(), op.freeze_amid_save("locker-2", "saves"),
+        op.crash_during(op.empty_locker("locker-1"), 1, "before"),
     ],
     "a SQL step with another argument is held after a restore, and pays again only if it is told to": [
         op.back_up(), op.pay_out("payout-1", 10, ""), op.pay_out("payout-2", 10, ""),
@@ -269,6 +280,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     "late calls, gaps*",
     "a latest state*",
     "a sharded actor*",
+    "a stored actor*",
     "a workflow can*",
     "running and queued*",
 )
@@ -278,7 +290,9 @@ def test_on_sqlite(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.heavy_cases("callers get one*", "a closed run*", "an order outlasts*", "a crash stamps*", "a SQL step*")
+@pytest.mark.heavy_cases(
+    "callers get one*", "a closed run*", "an order outlasts*", "a crash stamps*", "a stored actor*", "a SQL step*"
+)
 @pytest.mark.parametrize("name", CRASHES_AND_EFFECTS)
 def test_effects_on_sqlite(name: str) -> None:
     run_sequence(CRASHES_AND_EFFECTS[name], None)

@@ -172,6 +172,7 @@ class RunHost:
             evicted=self.evicted,
             committed=self._committed,
             may_hand_off=self.services.grace.is_over,
+            put_off=self.services.grace.call_off,
             waits_for_hand_off=lambda: bool(self.services.grace.leaving),
         )
 

@@ -5,9 +5,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import assert_type
+from typing import Any, Generic, TypeVar, assert_type
 
-from actorkit import ActorSystem, Client, ShardedActor, command, query
+from actorkit import ActorSystem, Client, ShardedActor, State, command, query, upcasts
+
+T = TypeVar("T")
 
 
 class Device(ShardedActor, idle=timedelta(minutes=5)):
@@ -33,8 +35,66 @@ class Device(ShardedActor, idle=timedelta(minutes=5)):
         return self.entity_id
 
 
+class Settings(State):
+    name: str = ""
+
+
+class Room(ShardedActor[Settings], version=2):
+    @command
+    async def rename(self, name: str) -> str:
+        assert_type(self.state, Settings)
+        self.state.name = name
+        self.state.name = 1  # error
+        self.state = Settings()
+        await self.save()
+        await self.delete()
+        return self.state.name
+
+
+@upcasts(Room, version=1)
+def unchanged(fields: dict[str, Any]) -> dict[str, Any]:
+    return fields
+
+
+class Wrong(ShardedActor[int]): ...  # error
+
+
+class OwnNames(ShardedActor, Generic[T]):
+    def started(self) -> None:
+        self.state: int = 0
+
+    async def save(self, path: str) -> int:
+        return self.state
+
+    @command
+    def delete(self, key: str) -> bool:
+        return bool(key)
+
+
+class OwnQuery(ShardedActor):
+    @query
+    def state(self) -> int:
+        return 1
+
+
+class OwnProperty(ShardedActor):
+    @property
+    def state(self) -> int:
+        return 1
+
+
+class OwnAttribute(ShardedActor):
+    def started(self) -> None:
+        self.state = "new"
+
+    @query
+    def is_new(self) -> bool:
+        return str(self.state) == "new"
+
+
 async def calls(client: Client) -> None:
-    system = ActorSystem(entities=[Device])
+    system = ActorSystem(entities=[Device, Room])
+    assert_type(await system.get(Room, "r").rename("a"), str)
     assert_type(await system.get(Device, "d17").send(b""), int)
     assert_type(await system.get(Device, "d17").renamed(), int)
     assert_type(client(client.get(Device, "d17").name()), str)

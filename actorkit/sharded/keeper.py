@@ -1,0 +1,101 @@
+"""The *keeper* of a sharded actor: the ``StateActor`` that stores its state, under the type name ``<actor>.state``.
+
+Each load, save and deletion appends one record, and returns that record's *ticket*. A save or a deletion must show the
+ticket of the latest record. So an instance is shut out as soon as its successor has loaded the state, and the stored
+record is that of any ``StateActor``, with no field for a fence.
+
+The actor and its keeper may be on nodes of different releases. So they exchange the state as it is stored, and each
+side upcasts it, downcasts it and carries the fields that it does not know.
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
+
+from actorkit.journal.protocols import NewEvent
+from actorkit.persistence.actor import names_around
+from actorkit.persistence.commands import command
+from actorkit.persistence.decision import current_decision
+from actorkit.persistence.state import State
+from actorkit.persistence.state_actor import StateActor
+from actorkit.persistence.state_records import StateType
+from actorkit.persistence.stream_starts import STATE_RECORD
+
+S = TypeVar("S", bound=State)
+
+
+class Ticket(NamedTuple):
+    """Identifies a record. The version alone would not, because versions repeat after a journal has lost commits."""
+
+    version: int
+    time_us: int
+
+
+class _KeeperType(StateType):
+    def around(self, invoke: Callable[..., Any], *, writes: bool) -> Callable[..., Any]:
+        """A keeper's handlers append their records themselves. The actor has checked the state."""
+        return invoke
+
+
+class Keeper(StateActor[S]):
+    """The base class of all keepers. Nodes of different releases call these commands, so keep their signatures."""
+
+    @command
+    def load(self) -> tuple[Ticket, int, bytes]:
+        """Return a ticket, and the schema version and payload of the state. The version is 0 if none is stored."""
+        entity = self._entity
+        if entity.stored_at != entity.sequence:
+            # A deletion takes a version, and does not make the id exist.
+            self.delete()
+            return self._ticket(), 0, b""
+        declared = self._declared()
+        payload = declared.state_encoding.encode(entity.state)
+        record = declared.as_stored(entity.state, payload, entity.newer_fields)
+        declared.append(current_decision(), record)
+        return self._ticket(), record.version, bytes(record.payload)
+
+    @command
+    def save(self, ticket: Ticket, version: int, payload: bytes) -> Ticket | None:
+        """Store a state, and return the next ticket. Return ``None`` if the ticket is outdated."""
+        if not self._is_latest(ticket):
+            return None
+        entity = self._entity
+        declared = self._declared()
+        record = NewEvent(STATE_RECORD, version, payload)
+        state = declared.codec.decode(
+            STATE_RECORD, version, payload, stream=entity.stream, sequence=entity.sequence + 1
+        )
+        newer_fields = declared.newer_fields(state, record)
+        declared.append(current_decision(), record)
+        entity.state = state
+        entity.newer_fields = newer_fields
+        return self._ticket()
+
+    @command
+    def remove(self, ticket: Ticket) -> Ticket | None:
+        """Like ``save``, but delete the state."""
+        if not self._is_latest(ticket):
+            return None
+        self.delete()
+        return self._ticket()
+
+    def _declared(self) -> StateType:
+        assert isinstance(self.entity_type, StateType)
+        return self.entity_type
+
+    def _ticket(self) -> Ticket:
+        return Ticket(self.version, current_decision().time_us)
+
+    def _is_latest(self, ticket: Ticket) -> bool:
+        entity: Any = self._entity
+        return ticket == Ticket(entity.sequence, entity.time_us)
+
+
+def declare_keeper(actor: type[Any], name: str, state: type[State], version: int) -> type[Keeper[Any]]:
+    """Return the keeper class of a sharded actor. It has the actor's Python name and module, for errors and tools."""
+    names = {"__module__": actor.__module__, "__qualname__": actor.__qualname__}
+    keeper: type[Keeper[Any]] = types.new_class(actor.__name__, (Keeper,), exec_body=lambda body: body.update(names))
+    keeper.entity_type = _KeeperType(keeper, f"{name}.state", state, version, names_around(actor))
+    return keeper

@@ -1,0 +1,85 @@
+"""The stored state of a sharded actor is checked and migrated as a ``StateActor``'s is, also during a deploy."""
+
+import asyncio
+
+import pytest
+
+from actorkit.errors import EventMismatch
+from actorkit.testing import Release
+
+pytestmark = pytest.mark.thorough
+
+FIRST = """
+from actorkit import ShardedActor, State, added, command, downcasts, upcasts
+
+class Count(State):
+    total: int = 0
+
+class Meter(ShardedActor[Count]):
+    @command
+    async def add(self) -> tuple[int, int]:
+        self.state.total += 1
+        await self.save()
+        self.stop()
+        return self.state.total, getattr(self.state, "newer", -1)
+"""
+RENAMED = FIRST.replace("total", "value")
+CASTERS = """
+@upcasts(Meter, version=1)
+def up(fields: dict) -> dict:
+    return {"value": fields["total"]}
+
+@downcasts(Meter, version=1)
+def down(fields: dict) -> dict:
+    return {"total": fields["value"]}
+"""
+PROGRAMS = {
+    "first": FIRST,
+    "added": FIRST.replace("= 0", "= 0\n    newer: int = added(default=0)").replace(
+        "+= 1", "+= 1\n        self.state.newer += 1"
+    ),
+    "renamed": RENAMED,
+    "migrated": RENAMED.replace("[Count]", "[Count], version=2") + CASTERS,
+}
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    found = {}
+    for name, text in PROGRAMS.items():
+        folder = tmp_path_factory.mktemp(name)
+        (folder / "meters.py").write_text(text)
+        found[name] = Release("meters", at=folder)
+    return found
+
+
+async def add_to_all(cluster, release):
+    """With so many ids, some actors and their states are on different nodes."""
+    await asyncio.sleep(3)
+    return await cluster.on(
+        "node-1", lambda system: asyncio.gather(*(system.get(release.Meter, str(id)).add() for id in range(24)))
+    )
+
+
+@pytest.mark.parametrize("name", ["added", "migrated"])
+async def test_a_rollback_and_a_deploy_lose_nothing(simulated_cluster, releases, name):
+    old = releases["first"]
+    new = releases[name]
+    cluster = await simulated_cluster(old, nodes=2)
+    await add_to_all(cluster, old)
+    await cluster.deploy(new, "node-1", "node-2")
+    await add_to_all(cluster, new)
+    await cluster.deploy(old, "node-2")
+    mixed = await add_to_all(cluster, new)
+    await cluster.deploy(new, "node-2")
+    last = await add_to_all(cluster, new)
+    assert {total for total, _ in last} == {4}
+    if name == "added":
+        assert [newer for _, newer in last] == [2 + (newer > 0) for _, newer in mixed]
+
+
+async def test_a_changed_state_without_a_version_does_not_start(simulated_cluster, releases):
+    cluster = await simulated_cluster(releases["first"], nodes=1)
+    await add_to_all(cluster, releases["first"])
+    with pytest.raises(EventMismatch, match=r"(?s)Meter\.state.*upcasts\(Meter"):
+        await cluster.deploy(releases["renamed"], "node-1")
