@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.actor import names_around
@@ -26,11 +26,8 @@ from actorkit.persistence.stream_starts import STATE_RECORD
 S = TypeVar("S", bound=State)
 
 
-class Ticket(NamedTuple):
-    """Identifies a record. The version alone would not, because versions repeat after a journal has lost commits."""
-
-    version: int
-    time_us: int
+Ticket: TypeAlias = str
+"""A record's version and time. The version alone would not do, because it repeats after a journal has lost commits."""
 
 
 class _KeeperType(StateType):
@@ -86,11 +83,11 @@ class Keeper(StateActor[S]):
         return self.entity_type
 
     def _ticket(self) -> Ticket:
-        return Ticket(self.version, current_decision().time_us)
+        return f"{self.version}@{current_decision().time_us}"
 
     def _is_latest(self, ticket: Ticket) -> bool:
         entity: Any = self._entity
-        return ticket == Ticket(entity.sequence, entity.time_us)
+        return ticket == f"{entity.sequence}@{entity.time_us}"
 
 
 def declare_keeper(actor: type[Any], name: str, state: type[State], version: int) -> type[Keeper[Any]]:

@@ -218,7 +218,7 @@ async def test_a_task_of_an_ended_instance_cannot_save(system):
 async def test_a_ticket_of_a_lost_commit_does_not_fit_the_record_that_has_its_version(system):
     keeper = system.get(Room.__state_actor__, "r")
     ticket, _, _ = await keeper.load()
-    assert await keeper.remove(ticket._replace(time_us=ticket.time_us - 1)) is None
+    assert await keeper.remove(ticket.partition("@")[0] + "@1") is None
 
 
 def on(cluster, node, id, work):
