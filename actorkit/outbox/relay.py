@@ -77,7 +77,7 @@ _SLICE_REMINDERS: Final = 128
 _SLICE_US: Final = 5_000
 """One iteration of the event loop fires reminders for this long, or for a quarter of the time of its other work.
 
-A busy node starts fewer calls while its iterations are long (see ``sharding.pace``). Without slices, many reminders
+A busy node starts fewer calls while its iterations are long (see ``load.pace``). Without slices, many reminders
 that are due together would take all its time, and calls would be refused.
 """
 _SLICE_QUEUED: Final = 32
@@ -417,10 +417,9 @@ class Relay:
         return entity is not None and entity.waiting is not None
 
     def _end_slice(self) -> None:
-        shedder = self._region.shedder
         if self._closed or not self._unfired:
             self._is_firing = False
-        elif shedder.waiting_calls or shedder.waiting_requests:
+        elif self._region.shedder.has_backlog:
             self._loop.call_later(_YIELD_S, self._fire_slice, self._clock.wall_us())
         else:
             self._loop.call_soon(self._fire_slice, self._clock.wall_us())
