@@ -42,11 +42,10 @@ class Keeper(StateActor[S]):
     @command
     def load(self) -> tuple[Ticket, int, bytes]:
         """Return a ticket, and the schema version and payload of the state. The version is 0 if none is stored."""
-        entity = self._entity
-        if entity.stored_at != entity.sequence:
+        entity: Any = self._entity
+        if entity.sequence == entity.absent_at:
             # A deletion takes a version, and does not make the id exist.
-            self.delete()
-            return self._ticket(), 0, b""
+            return self._delete(), 0, b""
         declared = self._declared()
         payload = declared.state_encoding.encode(entity.state)
         record = declared.as_stored(entity.state, payload, entity.newer_fields)
@@ -75,7 +74,12 @@ class Keeper(StateActor[S]):
         """Like ``save``, but delete the state."""
         if not self._is_latest(ticket):
             return None
+        return self._delete()
+
+    def _delete(self) -> Ticket:
+        entity: Any = self._entity
         self.delete()
+        entity.absent_at = entity.sequence
         return self._ticket()
 
     def _declared(self) -> StateType:
