@@ -116,7 +116,6 @@ class ShardedHost:
             served=lambda _: self._fences.renew(),
             registered=self._registry.check_entity,
             may_hand_off=self._may_hand_off,
-            waits_for_hand_off=lambda: bool(self._moves.pauses),
             puts_off=lambda shard: self._moves.is_put_off(shard, self._loop.time()),
         )
         cluster.subscribe(self._heartbeat_answered)

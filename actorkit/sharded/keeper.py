@@ -63,7 +63,7 @@ class Keeper(StateActor[S]):
         state = declared.codec.decode(
             STATE_RECORD, version, payload, stream=entity.stream, sequence=entity.sequence + 1
         )
-        newer_fields = declared.newer_fields(state, record)
+        newer_fields, _ = declared.compare(state, record)
         declared.append(current_decision(), record)
         entity.state = state
         entity.newer_fields = newer_fields

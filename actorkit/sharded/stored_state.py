@@ -77,7 +77,7 @@ class StoredState:
             state = declared.codec.decode(
                 STATE_RECORD, version, payload, stream=f"{declared.name}/{self._instance.home.pid.id}"
             )
-            self._newer_fields = declared.newer_fields(state, record)
+            self._newer_fields, _ = declared.compare(state, record)
         else:
             state = declared.new_state()
             self._is_new = True

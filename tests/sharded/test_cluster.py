@@ -8,7 +8,6 @@ import pytest
 
 from actorkit import CallError, OutcomeUnknown, Overloaded, SystemSettings, Unavailable
 from actorkit.errors import ActorFailed
-from actorkit.load.background import Strain
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import outcome
 from tests.sharded.actors import IDLE_S, Busy, Probe, Shelf, details, forever, hooks, keep_items_on_shelves, life, seen
@@ -79,11 +78,9 @@ async def test_a_hand_off_waits_for_the_running_call_and_the_save(start):
     check_instances(may_overlap=False)
 
 
-async def test_stopped_actors_do_not_wait_for_the_pauses_between_hand_offs(start, monkeypatch):
+async def test_calls_to_stopped_actors_go_on_promptly_when_their_node_leaves(start):
     keep_items_on_shelves()
     cluster = await start()
-    monkeypatch.setattr(Strain, "level", 1.0)
-    monkeypatch.setattr(Strain, "pause_s", lambda strain, worked_s: 5.0)
     ids = await ids_on(cluster, "node-3")
     running = [call(cluster, "node-1", id, lambda probe: probe.add_slowly(1)) for id in ids]
     await until(lambda: len(details("add")) == len(ids))

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, NonNegativeInt
+from pydantic import AfterValidator, Field
 from sqlalchemy import Column, Integer, MetaData, Table, Text, text
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
@@ -62,7 +62,7 @@ whereabouts = Presence("whereabouts", int)
 
 
 class Deposited(Event):
-    cents: NonNegativeInt
+    cents: Annotated[int, Field(lt=10**9)]
     note: str
 
 
@@ -99,7 +99,7 @@ class Listing:
 
 class Shopper(PersistentActor[Account, Deposited | Withdrawn | Registered]):
     @command
-    def deposit(self, cents: NonNegativeInt, note: Annotated[str, AfterValidator(str.strip)]) -> int:
+    def deposit(self, cents: Annotated[int, Field(lt=10**9)], note: Annotated[str, AfterValidator(str.strip)]) -> int:
         self.emit(Deposited(cents, note))
         return self.state.cents
 

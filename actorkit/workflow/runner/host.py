@@ -173,7 +173,6 @@ class RunHost:
             committed=self._committed,
             may_hand_off=self.services.grace.is_over,
             put_off=self.services.grace.call_off,
-            waits_for_hand_off=lambda: bool(self.services.grace.leaving),
         )
 
     def start(self) -> None:
