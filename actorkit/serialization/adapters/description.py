@@ -77,11 +77,12 @@ class Description(ABC):
         if not node.arguments:
             return self.scalar(node, is_encoded)
         parts: list[Any] = [self.rewritten(each) for each in node.arguments]
-        if issubclass(node.origin, collections.abc.Mapping):
+        origin = _CONCRETE.get(node.origin, node.origin)
+        if origin is dict:
             parts[0] = self.key(node.arguments[0], parts[0])
         if ... in get_args(node.declared):
             parts.append(...)
-        return GenericAlias(_CONCRETE.get(node.origin, node.origin), tuple(parts))
+        return GenericAlias(origin, tuple(parts))
 
     def _with_metadata(self, node: Node, is_encoded: bool, has_rivals: bool) -> Any:
         if get_origin(node.declared) is not Annotated:
