@@ -31,8 +31,8 @@ from actorkit.write_tokens import Block, Record, cover_run, current_block
 R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
-on_unsent: Final[ContextVar[Callable[[str], None] | None]] = ContextVar("actorkit_on_unsent", default=None)
-"""Gets the description of each call that is made in this context, and is then dropped without having been sent."""
+unsent_watcher: Final[ContextVar[Any]] = ContextVar("actorkit_unsent_watcher", default=None)
+"""In the code of a sharded actor, this is ``sharded.turn.watch_unsent``."""
 
 _CALLER: Final = 1 if is_compiled() else 2
 """The ``stacklevel`` that names a function's caller. A compiled function has no frame."""
@@ -179,7 +179,10 @@ class Call(CoroutineLike[R]):
         self.callers: tuple[tuple[str, bool], ...] = ()
         """The sharded actors whose handlers have led to this call, outermost first. See ``sharded/cycles.py``."""
         self._steps: Generator[Any, Any, R] | None = None
-        self._on_unsent = on_unsent.get()
+        self._on_unsent: Callable[[str], None] | None = None
+        watch = unsent_watcher.get()
+        if watch is not None:
+            self._on_unsent = watch()
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
                 raise TypeError(f"{self!r} is a {handler.kind.name}, and an entity cannot wait for its reply. {_SHARE}")

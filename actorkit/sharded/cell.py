@@ -441,7 +441,7 @@ class Cell:
         if call is not None:
             self.used_s = self.around.loop.time()
             if activation.stored is not None and error is None and call.handler.kind is SHARDED_COMMAND:
-                activation.stored.has_commands = True
+                activation.stored.command_succeeded()
             error = self._answer(turn, call, result, error)
         if error is not None:
             self._failed(turn, call, activation, error)
@@ -631,8 +631,8 @@ class Cell:
             self._interrupt(turn, "its node had to stop, and it exceeded ShardedSettings.drain_timeout_s")
         elif turn.name in _STOPPING and self._is_overdue(turn, now_s):
             self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
-        elif turn.name is _LAST_SAVE and not self.around.has_lease():
-            # The save waits for the journal, as the suspended instances do.
+        elif turn.name is _LAST_SAVE and not (self.paused and self.around.has_lease()):
+            # Nothing forces this stop, so the save waits for the journal.
             turn.limit_s = now_s + self.around.settings.handler_limit_s
         elif now_s >= turn.limit_s:
             self._interrupt(turn, "it exceeded ShardedSettings.handler_limit_s")

@@ -24,7 +24,7 @@ from actorkit.cluster.member import Status
 from actorkit.errors import ActorkitError, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
-from actorkit.persistence.calls import Call, Handler, on_unsent
+from actorkit.persistence.calls import Call, Handler, unsent_watcher
 from actorkit.sharded.cell import Cell, Surroundings
 from actorkit.sharded.counts import Counts, InstanceInfo
 from actorkit.sharded.cycles import break_cycles, note_caller
@@ -35,7 +35,7 @@ from actorkit.sharded.registry import Registry
 from actorkit.sharded.remote_cycles import PROBE, RemoteCycles
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
-from actorkit.sharded.turn import Turn, current_turn, note_unsent
+from actorkit.sharded.turn import Turn, current_turn, watch_unsent
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -94,7 +94,7 @@ class ShardedHost:
             forget=self._forget,
         )
         self._around.variables.run(current_turn.set, None)
-        self._around.variables.run(on_unsent.set, note_unsent)
+        self._around.variables.run(unsent_watcher.set, watch_unsent)
         self._moves = Moves(
             self._by_shard,
             self._around.busy,

@@ -13,7 +13,6 @@ Only a node that stops *forces* a move, and cancels long turns. Any other move w
 1. The shard's cells are *held* until its running turns have ended. They begin no turn, and keep their instances.
 2. If a turn takes longer than ``drain_timeout_s``, the move is *put off* until that turn has ended. The shard is in
    full service meanwhile.
-3. Long turns may overlap without end. So after ``handler_limit_s`` the pause stays, and calls wait for those turns too.
 """
 
 from __future__ import annotations
@@ -67,7 +66,6 @@ class Moves:
         self._busy = busy
         self._settings = settings
         self._is_leaving = is_leaving
-        self._put_off_until_s: dict[Shard, float] = {}
         self._stops = stops
         self._passing_s = settings.drain_timeout_s + settings.stop_timeout_s
         self._handoffs_max = handoffs_max
@@ -87,13 +85,7 @@ class Moves:
         """Return whether the shard stays in service, because its move would have to wait for a long turn."""
         if self._is_forced:
             return False
-        settings = self._settings
-        longest_s = max((now_s - turn.began_s for turn in self._turns(shard)), default=0.0)
-        if longest_s < settings.drain_timeout_s:
-            return False
-        until_s = self._put_off_until_s.setdefault(shard, now_s + settings.handler_limit_s)
-        # A call that runs for hours must not keep the shard's other calls waiting.
-        return now_s < until_s or longest_s > settings.handler_limit_s
+        return any(now_s >= turn.began_s + self._settings.drain_timeout_s for turn in self._turns(shard))
 
     def is_stopped(self, shard: Shard, now_s: float) -> bool:
         """Pause a shard when its turn has come. Return True once it has no instance."""
@@ -178,8 +170,6 @@ class Moves:
 
     def check(self, now_s: float) -> None:
         """Resume the shards that stay after all, and let the calls pass that the others may wait for."""
-        for shard in [shard for shard in self._put_off_until_s if shard.belongs_to is None or not shard.epoch]:
-            del self._put_off_until_s[shard]
         for shard, pause in list(self.pauses.items()):
             cells = self._cells.get(shard, ())
             is_staying = shard.belongs_to is None or now_s > pause.asked_s + _FORGOTTEN_S

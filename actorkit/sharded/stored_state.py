@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
@@ -14,7 +14,7 @@ from actorkit.persistence.newer_fields import NewerFields
 from actorkit.persistence.state_records import STATE_MAX_BYTES, StateType
 from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.sharded.keeper import Ticket
-from actorkit.sharded.turn import note_unsent
+from actorkit.sharded.turn import current_turn, watch_unsent
 from actorkit.sharding.shard import Shard
 
 _RETRY_S: Final = 0.25
@@ -35,11 +35,12 @@ class _Unawaited:
     """Fails the running handler if it drops the coroutine that holds this object, without having begun it."""
 
     def __init__(self, what: str) -> None:
-        self.what = what
+        self._what = what
+        self.report = watch_unsent()
 
     def __del__(self) -> None:
-        if self.what:
-            note_unsent(self.what)
+        if self.report is not None:
+            self.report(self._what)
 
 
 class StoredState:
@@ -47,7 +48,7 @@ class StoredState:
 
     __slots__ = (
         *("_instance", "_is_closed", "_is_new", "_keeper", "_lock", "_marked", "_newer_fields", "_saved", "_shard"),
-        *("_tenure", "_ticket", "_type", "has_commands"),
+        *("_tenure", "_ticket", "_type", "_has_commands", "_has_just_deleted", "_is_undone"),
     )
 
     def __init__(self, keeper: type[Any], instance: Instance, shard: Shard) -> None:
@@ -63,9 +64,11 @@ class StoredState:
         self._saved = _UNKNOWN
         self._marked = _UNKNOWN
         self._is_new = False
-        """True if no state was stored at the load, and the instance has written nothing since."""
+        """True while the journal leaves the state, or a part of it, to the defaults."""
         self._is_closed = False
-        self.has_commands = False
+        self._is_undone = False
+        self._has_just_deleted = False
+        self._has_commands = False
         """True once a command has succeeded. It may have chosen the defaults, which must then be stored too."""
 
     async def load(self) -> Any:
@@ -77,7 +80,8 @@ class StoredState:
             state = declared.codec.decode(
                 STATE_RECORD, version, payload, stream=f"{declared.name}/{self._instance.home.pid.id}"
             )
-            self._newer_fields, _ = declared.compare(state, record)
+            self._newer_fields, is_whole = declared.compare(state, record)
+            self._is_new = not is_whole
         else:
             state = declared.new_state()
             self._is_new = True
@@ -85,10 +89,10 @@ class StoredState:
         return state
 
     def save(self) -> Coroutine[Any, Any, None]:
-        return self._in_order(self._save, _Unawaited("self.save()"))
+        return self._save(_Unawaited("self.save()"))
 
     def delete(self) -> Coroutine[Any, Any, None]:
-        return self._in_order(self._delete, _Unawaited("self.delete()"))
+        return self._delete(_Unawaited("self.delete()"))
 
     async def save_at_last(self) -> None:
         """Save until it succeeds, or cannot succeed. The cell limits the time."""
@@ -109,13 +113,19 @@ class StoredState:
     def is_unsaved(self) -> bool:
         if self._is_closed:
             return False
-        return self._saved == _UNKNOWN or self._encoded() != self._saved or (self._is_new and self.has_commands)
+        return self._saved == _UNKNOWN or self._encoded() != self._saved or (self._is_new and self._has_commands)
 
     def mark(self) -> None:
-        """Note the state to which ``undo`` returns. A write moves the mark."""
+        """Note the state to which ``undo`` returns, before a handler. A write moves the mark when it is asked for."""
         self._marked = self._encoded()
+        self._has_just_deleted = False
+
+    def command_succeeded(self) -> None:
+        if not self._has_just_deleted:
+            self._has_commands = True
 
     def undo(self) -> None:
+        self._is_undone = True
         # A state that was invalid at the mark is not saved either, because each save checks it.
         with suppress(Exception):
             self._instance.actor.state = self._type.state_encoding.decode(self._marked)
@@ -128,15 +138,15 @@ class StoredState:
 
     # --------------------------------------------------------------------------------------------------------- writes
 
-    async def _in_order(self, write: Callable[[], Coroutine[Any, Any, None]], unawaited: _Unawaited) -> None:
-        unawaited.what = ""
-        async with self._lock:
-            if self._ticket is None:
-                # The keeper has one of two tickets. A load gets a new one, and outdates a write that is on its way.
-                await self._claim()
-            await write()
+    def _check_writer(self) -> None:
+        turn = current_turn.get()
+        if self._is_undone and (turn is None or turn.has_ended):
+            # The task may have made changes during the failed handler, which are gone.
+            raise self._refusal("a handler has failed, and its changes were undone")
 
-    async def _save(self) -> None:
+    async def _save(self, unawaited: _Unawaited) -> None:
+        unawaited.report = None
+        self._check_writer()
         declared = self._type
         state = self._instance.actor.state
         if type(state) is not declared.state:
@@ -151,17 +161,33 @@ class StoredState:
                 f"The state of {declared.cls.__qualname__} has {len(payload):,} bytes, and the limit is "
                 f"{STATE_MAX_BYTES:,}, because each save stores all of it. Split it among several ids."
             )
-        record = declared.as_stored(checked, payload, self._newer_fields)
-        await self._write("save", record.version, record.payload)
-        self._saved = encoded
+        # Another task's handler may fail before the write has ended. Its undo must keep what this save acknowledges.
         self._marked = encoded
+        async with self._lock:
+            await self._settle()
+            record = declared.as_stored(checked, payload, self._newer_fields)
+            await self._write("save", record.version, record.payload)
+            self._saved = encoded
+            self._is_new = False
 
-    async def _delete(self) -> None:
-        await self._write("remove")
-        self._instance.actor.state = self._type.new_state()
-        self._newer_fields = None
-        self.mark()
-        self._saved = self._marked
+    async def _delete(self, unawaited: _Unawaited) -> None:
+        unawaited.report = None
+        self._check_writer()
+        async with self._lock:
+            await self._settle()
+            await self._write("remove")
+            self._instance.actor.state = self._type.new_state()
+            self._newer_fields = None
+            self.mark()
+            self._saved = self._marked
+            self._is_new = True
+            self._has_just_deleted = True
+            self._has_commands = False
+
+    async def _settle(self) -> None:
+        if self._ticket is None:
+            # The keeper has one of two tickets. A load gets a new one, and outdates a write that is on its way.
+            await self._claim()
 
     async def _write(self, command: str, *args: Any) -> None:
         call = self._call(command, self._ticket, *args)
@@ -177,7 +203,6 @@ class StoredState:
             self.close()
             self._instance.stop("lease-lost")
             raise self._refusal("a newer instance has loaded the state, or the journal has lost commits")
-        self._is_new = False
 
     async def _claim(self) -> tuple[int, bytes]:
         """Get a new ticket, and return the stored state. Only an instance that has no successor may use the ticket."""

@@ -11,6 +11,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -42,6 +43,8 @@ class Turn:
     """True if the turn began after its shard had begun to move."""
     unsent = ""
     """The description of a call that the handler has made, and has dropped without sending it."""
+    switches = 0
+    """How often the turn has paused or resumed. It is odd while the turn awaits."""
     is_use = True
     """False for a timer that does not keep its actor alive."""
 
@@ -98,6 +101,7 @@ class Turn:
         try:
             waited = run(coroutine.send, None)
             while True:
+                self.switches += 1
                 try:
                     yield waited
                 except GeneratorExit:
@@ -106,10 +110,12 @@ class Turn:
                 except BaseException as error:  # noqa: BLE001 - it belongs to the user's code
                     if self.has_ended:
                         return None
+                    self.switches += 1
                     waited = run(coroutine.throw, error)
                 else:
                     if self.has_ended:
                         return None
+                    self.switches += 1
                     waited = run(coroutine.send, None)
         except StopIteration as end:
             return end.value
@@ -130,10 +136,20 @@ class Turn:
         del self.context, self.function, self.args
 
 
-def note_unsent(call: str) -> None:
-    """Tell the running turn that it has dropped an unsent call."""
+def watch_unsent() -> Callable[[str], None] | None:
+    """Return the function that reports a call which is made now, if that call is dropped without having been sent.
+
+    Only a call that the turn drops before its next ``await`` counts. A later drop proves no mistake: a cancelled task
+    may have held the call, and the garbage collector may find it in any turn.
+    """
     turn = current_turn.get()
-    if turn is not None:
+    if turn is None or turn.switches % 2:
+        return None
+    return partial(_note_unsent, turn, turn.switches)
+
+
+def _note_unsent(turn: Turn, switches: int, call: str) -> None:
+    if turn.switches == switches:
         turn.unsent = call
 
 

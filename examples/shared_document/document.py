@@ -51,12 +51,15 @@ class Document(ShardedActor, name="document", idle=timedelta(minutes=5)):
 
     def _apply(self, update: bytes) -> bool:
         """Returns False if the update changes nothing. At each connect, a client repeats all deletions."""
-        state_vector = self.doc.get_state()
+        self.has_changed = False
         self.doc.apply_update(update)
-        if self.doc.get_state() != state_vector:
+        if self.has_changed:
             return True
-        # The state vector shows neither deletions nor edits that wait for an earlier edit.
+        # An edit that waits for an earlier edit changes nothing yet.
         return pycrdt.merge_updates(*self.saved, update) != pycrdt.merge_updates(*self.saved)
+
+    def _note_change(self, _: pycrdt.TransactionEvent) -> None:
+        self.has_changed = True
 
     def _check_size(self, update: bytes) -> None:
         # Updates may overlap, so their sum only tells when the merged size is worth computing.
@@ -66,6 +69,7 @@ class Document(ShardedActor, name="document", idle=timedelta(minutes=5)):
 
     def _forget(self) -> None:
         self.doc = pycrdt.Doc[pycrdt.Text]()
+        self.doc.observe(self._note_change)
         self.saved: list[bytes] = []
         self.seen = 0
 

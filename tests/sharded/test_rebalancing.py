@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from actorkit import Run, SystemSettings, step, workflow
-from actorkit.sharded.settings import ShardedSettings
+from actorkit import Run, step, workflow
 from tests.sharded.actors import Probe, details, hooks, keep_items_on_shelves, life
 from tests.sharded.clusters import call, check_instances, ids_on, leave, neighbour_of
 from tests.support.waiting import until
@@ -69,18 +68,23 @@ async def test_the_runs_of_a_shard_go_on_while_its_move_is_put_off(before_a_join
     assert await running == 1
 
 
-async def test_long_calls_that_always_overlap_do_not_keep_a_shard_for_ever(before_a_join):
+async def test_long_calls_that_always_overlap_keep_their_shard_and_the_new_node_gets_ready(before_a_join):
     async def keep_calling(id, delay_s):
         await asyncio.sleep(delay_s)
-        while "moved" not in details("stopped"):
+        while not is_over:
             assert isinstance(await add_slowly(cluster, id, 8), int)
 
-    cluster, id = await before_a_join(settings=SystemSettings(sharded=ShardedSettings(handler_limit_s=10)))
+    is_over = False
+    cluster, id = await before_a_join()
     callers = asyncio.gather(keep_calling(id, 0), keep_calling(await neighbour_of(cluster, id), 4))
     await asyncio.sleep(5)
     cluster.start("node-2")
-    await until(lambda: details("stopped"), within_s=25)
+    await asyncio.sleep(65)
+    assert cluster.node("node-2").system.ready is None
+    assert details("stopped") == []
+    is_over = True
     await callers
+    await until(lambda: details("stopped") == 2 * ["moved"], within_s=2)
 
 
 async def test_a_join_waits_for_a_slow_stop_hook(before_a_join):

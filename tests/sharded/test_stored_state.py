@@ -416,3 +416,69 @@ def test_a_wrong_declaration():
 
         class Hiding(ShardedActor[Guests]):
             state = None
+
+
+async def test_a_failed_handler_undoes_nothing_that_a_task_has_saved(system):
+    saves = []
+
+    async def record(actor):
+        actor.state.items.append(7)
+        await actor.save()
+
+    async def fail(actor):
+        saves.append(asyncio.create_task(record(actor)))
+        await asyncio.sleep(0)
+        raise ValueError("bad input")
+
+    hooks.update(fail=fail, stopped=lambda _: asyncio.gather(*saves))
+    room = system.get(Room, "r")
+    with pytest.raises(ActorFailed):
+        await room.do("fail")
+    await saves[0]
+    assert (await after_a_restart(room)).items == [7]
+
+
+async def test_a_save_that_ends_late_does_not_undo_later_commands(system):
+    saves = []
+
+    async def save_meanwhile(actor):
+        actor.state.items.append(1)
+        saves.append(asyncio.create_task(actor.save()))
+        await asyncio.sleep(0)
+
+    async def fail(_):
+        await saves[0]
+        raise ValueError("bad input")
+
+    hooks.update(save_meanwhile=save_meanwhile, fail=fail)
+    room = system.get(Room, "r")
+    calls = [room.do.begin("save_meanwhile"), room.add_unsaved.begin(2), room.do.begin("fail")]
+    await asyncio.wait(calls)
+    assert isinstance(calls[-1].exception(), ActorFailed)
+    assert (await after_a_restart(room)).items == [1, 2]
+
+
+async def test_a_command_after_a_deletion_stores_the_defaults(system):
+    room = system.get(Room, "r")
+    await room.add(1)
+    await room.delete()
+    await room.delete()
+    await after_a_restart(room)
+    assert await stored_ids(system) == []
+    await room.delete()
+    await room.do("nothing")
+    await after_a_restart(room)
+    assert await stored_ids(system) == ["r"]
+
+
+async def test_a_save_that_is_cancelled_before_it_begins_fails_nothing(system):
+    async def cancel(actor):
+        task = asyncio.create_task(actor.save())
+        task.cancel()
+        await asyncio.wait([task])
+
+    hooks["cancel"] = cancel
+    room = system.get(Room, "r")
+    await room.add_unsaved(1)
+    await room.do("cancel")
+    assert (await room.read()).items == [1]

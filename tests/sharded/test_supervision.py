@@ -1,6 +1,8 @@
 """A caller's error is that caller's alone, and a mistake in a handler is not taken for success."""
 
 import asyncio
+import gc
+from contextlib import suppress
 
 import pytest
 from structlog.testing import capture_logs
@@ -171,9 +173,9 @@ def forget_own_call(actor):
 
 
 async def forget_entity_call(actor):
-    unsent = actor.system.get(Shelf, "s").save([1])
     await asyncio.sleep(0)
-    assert unsent is not None
+    actor.system.get(Shelf, "s").save([1])
+    await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("hook", [forget_own_call, forget_entity_call])
@@ -181,6 +183,26 @@ async def test_a_call_that_is_never_sent_fails_the_handler(system, hook):
     hooks["forget"] = hook
     with pytest.warns(RuntimeWarning, match="never awaited"), pytest.raises(ActorFailed, match="never sent"):
         await system.get(Probe, "p").do("forget")
+
+
+@pytest.mark.filterwarnings("ignore:.*never awaited")
+async def test_calls_of_cancelled_tasks_fail_no_handler(system):
+    async def fan_out(actor):
+        semaphore = asyncio.Semaphore(1)
+
+        async def limited(call):
+            async with semaphore:
+                await asyncio.sleep(1)
+                await call
+
+        calls = (actor.system.get(Probe, str(number)).add(1) for number in range(5))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*map(limited, calls)), 0.5)
+
+    hooks.update(fan_out=fan_out, collect=lambda _: gc.collect(1))
+    await system.get(Probe, "p").do("fan_out")
+    await system.get(Probe, "q").do("collect")
+    assert details("stopped") == []
 
 
 async def test_a_call_that_is_sent_later_or_closed_fails_nothing(system):
