@@ -8,13 +8,17 @@ refuses work, and grows back when it does not. So a backlog that is a little too
 overload has a short queue. With a deadline of 5 s, the first refusal comes after 3 s, and later ones after 0.2 s.
 
 A burst, a stall and a fixed number of callers leave a backlog that stops growing. It is served whole, if it can be.
+
+Work waits in a *lane* of its own if it would hold up the rest. A batch with a deadline of two minutes must not starve
+calls that have five seconds, and neither must the commands for one full database. The lanes take turns at the quota.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections import deque
+from collections.abc import Callable, Hashable, Mapping
 from heapq import heappop, heappush
-from math import inf
+from math import floor, inf, log
 from typing import Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -32,6 +36,9 @@ _FALL_PER_S: Final = 0.18
 _RISE_PER_S: Final = 0.12
 _REFUSING_S: Final = 0.5
 """The patience shrinks for this long after a refusal."""
+_LANE_FROM_S: Final = 2.5
+_LANE_FACTOR: Final = 4
+"""Deadlines from 2.5 to 10 s share a lane, and so do those from 10 to 40 s."""
 _REFUSALS_MAX: Final = 256
 """The most refusals in one slot. Each takes some time too."""
 
@@ -46,35 +53,87 @@ class _Waiting(NamedTuple, Generic[T]):
     extra_share: float
     weight: int
     ahead: int
-    """The length of the backlog when the item arrived."""
+    """The length of the lane when the item arrived."""
+    lane: _Lane[T]
+    is_guest: bool
+    """True if the item is in this lane only to stay behind another of its channel."""
+
+
+class _Lane(Generic[T]):
+    def __init__(self, gate: Hashable) -> None:
+        self.gate = gate
+        self.heap: list[_Waiting[T]] = []
+        self.length = 0
+        self.patience = PATIENT_SHARE
+        self.refused_s = -inf
+        self.served = 0
+        """The number of the last start, which decides the lanes' order in the next slot."""
+
+    def adapt_patience(self, from_s: float, now_s: float) -> None:
+        if from_s < self.refused_s + _REFUSING_S:
+            self.patience = max(self.patience - _FALL_PER_S * (now_s - from_s), OVERLOADED_SHARE)
+        else:
+            self.patience = min(self.patience + _RISE_PER_S * (now_s - from_s), PATIENT_SHARE)
+
+    def is_oldest_late(self, now_s: float, room: float) -> bool:
+        oldest = self.heap[0]
+        share = min(self.patience + oldest.extra_share, HOPELESS_SHARE)
+        is_passing = self.patience == PATIENT_SHARE and self.length <= _GROWN * oldest.ahead
+        if is_passing or self.length - oldest.weight < room:
+            share = HOPELESS_SHARE
+        return now_s - oldest.begun_s > share * oldest.within_s
 
 
 class Backlog(Generic[T]):
-    """An item counts as many times as its *weight*, in the length and against the quota. Later slots pay an excess."""
+    """An item counts as many times as its *weight*, in the length and against the quota. Later slots pay an excess.
 
-    def __init__(self, *, start: Callable[[T], bool], refuse: Callable[[T], bool]) -> None:
-        """Each item is passed to one of the two functions, which returns False if it has done nothing of the kind."""
+    A *gate* is a further limit for some items, such as the room in the next commit of their database.
+    """
+
+    def __init__(self, *, start: Callable[[T], bool], refuse: Callable[[T, Hashable], bool]) -> None:
+        """Each item is passed to one of the two functions, which returns False if it has done nothing of the kind.
+
+        ``refuse`` also gets the gate at which the item has waited, or ``None``.
+        """
         self._start = start
         self._refuse = refuse
-        self._heap: list[_Waiting[T]] = []
+        self._lanes: dict[tuple[int, Hashable], _Lane[T]] = {}
         self._length = 0
         self._number = 0
         self._last: dict[Hashable, _Waiting[T]] = {}
         """The newest item of each channel."""
         self._room = 0.0
-        """The rest of the slot's quota, or minus the excess. It is not positive while any item waits."""
-        self.patience = PATIENT_SHARE
-        self._refused_s = -inf
+        """The rest of the slot's quota, or minus the excess. It is not positive while any item waits for it."""
+        self._gates: dict[Hashable, float] = {}
+        """The rest of each gate's room in this slot. A gate that is missing sets no limit."""
         self._slot_s = -inf
 
     def __len__(self) -> int:
         return self._length
 
-    def take_room(self, weight: int = 1) -> bool:
+    @property
+    def channels(self) -> int:
+        return len(self._last)
+
+    @property
+    def lacks_quota(self) -> bool:
+        """True if an item waits for the quota, and not for its gate."""
+        return any(lane.heap and self._gates.get(lane.gate, inf) > 0 for lane in self._lanes.values())
+
+    def take_room(self, channel: Hashable, weight: int = 1) -> bool:
         """Return True if a new item may start without waiting, and count it."""
-        if self._room <= 0:
+        if self._room <= 0 or channel in self._last:
             return False
         self._room -= weight
+        return True
+
+    def pass_gate(self, gate: Hashable) -> bool:
+        """Return True if a gate has room for a new item, and count it."""
+        if gate not in self._gates:
+            return True
+        if self._gates[gate] <= 0 or any(lane.heap for lane in self._lanes.values() if lane.gate is gate):
+            return False
+        self._gates[gate] -= 1
         return True
 
     def refund(self) -> None:
@@ -83,66 +142,88 @@ class Backlog(Generic[T]):
             self._room += 1
 
     def add(
-        self, item: T, channel: Hashable, *, begun_s: float, within_s: float, extra_share: float = 0, weight: int = 1
+        self,
+        item: T,
+        channel: Hashable,
+        *,
+        begun_s: float,
+        within_s: float,
+        extra_share: float = 0,
+        weight: int = 1,
+        gate: Hashable = None,
     ) -> None:
         """Make an item wait. It overtakes younger items, but none of its own ``channel``.
 
         Its caller waits for ``within_s`` from ``begun_s``. ``extra_share`` is added to the patience.
         """
+        kind = floor(log(max(within_s, _REFUSING_S) / _LANE_FROM_S, _LANE_FACTOR))
+        if (kind, gate) not in self._lanes:
+            self._lanes[kind, gate] = _Lane(gate)
+        own = self._lanes[kind, gate]
+        lane = own
         place_s = begun_s
         if channel in self._last:
+            lane = self._last[channel].lane
             place_s = max(begun_s, self._last[channel].place_s)
         self._number += 1
-        waiting = _Waiting(place_s, self._number, item, channel, begun_s, within_s, extra_share, weight, self._length)
+        times = begun_s, within_s, extra_share
+        waiting = _Waiting(place_s, self._number, item, channel, *times, weight, lane.length, lane, lane is not own)
         self._last[channel] = waiting
         self._length += weight
-        heappush(self._heap, waiting)
+        lane.length += weight
+        heappush(lane.heap, waiting)
 
-    def _take_oldest(self) -> T:
-        oldest = heappop(self._heap)
+    def _take_oldest(self, lane: _Lane[T]) -> T:
+        oldest = heappop(lane.heap)
         self._length -= oldest.weight
+        lane.length -= oldest.weight
         if self._last[oldest.channel] is oldest:
             del self._last[oldest.channel]
         return oldest.item
 
     def start_oldest(self) -> bool:
-        return self._start(self._take_oldest())
+        """Start an item of the longest lane, whatever the quota."""
+        return self._start(self._take_oldest(max(self._lanes.values(), key=lambda lane: lane.length)))
 
     def take_all(self) -> list[T]:
-        return [self._take_oldest() for _ in range(len(self._heap))]
+        return [self._take_oldest(lane) for lane in self._lanes.values() for _ in range(len(lane.heap))]
 
-    def begin_slot(self, now_s: float, quota: float) -> None:
-        """Start up to ``quota`` items, and refuse those that are late."""
-        self._adapt_patience(now_s)
+    def begin_slot(self, now_s: float, quota: float, gates: Mapping[Hashable, float] | None = None) -> None:
+        """Start up to ``quota`` items, and refuse those that are late. ``gates`` has the room of each gate."""
+        for lane in self._lanes.values():
+            lane.adapt_patience(self._slot_s, now_s)
+        self._slot_s = now_s
+        self._gates = dict(gates or {})
         quota += min(self._room, 0)
         # An item that is started may add others, which must not overtake those that wait.
         self._room = 0
         refusals = 0
-        while self._heap and refusals < _REFUSALS_MAX:
-            oldest = self._heap[0]
-            if self._is_late(oldest, now_s, quota):
+        turns = deque(sorted(self._lanes.values(), key=lambda lane: lane.served))
+        while turns and refusals < _REFUSALS_MAX:
+            lane = turns.popleft()
+            room = min(quota, self._gates.get(lane.gate, inf))
+            if lane.heap and lane.is_oldest_late(now_s, room):
                 refusals += 1
-                if self._refuse(self._take_oldest()):
-                    self._refused_s = now_s
-            elif quota <= 0:
-                break
-            elif self.start_oldest():
-                quota -= oldest.weight
-        if quota < 0 or not self._heap:
+                self._refuse_oldest(lane, now_s)
+                turns.appendleft(lane)
+            elif lane.heap and room > 0:
+                quota -= self._start_oldest_of(lane)
+                turns.append(lane)
+        if quota < 0 or not self.lacks_quota:
             self._room = quota
 
-    def _adapt_patience(self, now_s: float) -> None:
-        lasted_s = now_s - self._slot_s
-        was_refusing = self._slot_s < self._refused_s + _REFUSING_S
-        self._slot_s = now_s
-        if was_refusing:
-            self.patience = max(self.patience - _FALL_PER_S * lasted_s, OVERLOADED_SHARE)
-        else:
-            self.patience = min(self.patience + _RISE_PER_S * lasted_s, PATIENT_SHARE)
+    def _refuse_oldest(self, lane: _Lane[T], now_s: float) -> None:
+        is_guest = lane.heap[0].is_guest
+        if self._refuse(self._take_oldest(lane), lane.gate) and not is_guest:
+            lane.refused_s = now_s
 
-    def _is_late(self, oldest: _Waiting[T], now_s: float, quota: float) -> bool:
-        share = min(self.patience + oldest.extra_share, HOPELESS_SHARE)
-        is_passing = self.patience == PATIENT_SHARE and self._length <= _GROWN * oldest.ahead
-        if is_passing or self._length - oldest.weight < quota:
-            share = HOPELESS_SHARE
-        return now_s - oldest.begun_s > share * oldest.within_s
+    def _start_oldest_of(self, lane: _Lane[T]) -> int:
+        """Return the quota that was used."""
+        weight = lane.heap[0].weight
+        self._number += 1
+        lane.served = self._number
+        if not self._start(self._take_oldest(lane)):
+            return 0
+        if lane.gate in self._gates:
+            self._gates[lane.gate] -= weight
+        return weight

@@ -12,7 +12,7 @@ A node that is not busy looks only at a sample of its calls.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextvars import Context, ContextVar, copy_context
 from math import inf
 from typing import Final, Generic, NamedTuple, TypeVar
@@ -23,7 +23,7 @@ from actorkit._util.sockets import unread_s
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.load.background import LATE_S
 from actorkit.load.backlog import HOPELESS_SHARE, Backlog
-from actorkit.load.commits import Commits, room_in
+from actorkit.load.commits import CommitLimit, Commits
 from actorkit.load.pace import SLOT_MIN_S, Pace
 from actorkit.load.work import NewCall
 
@@ -73,14 +73,20 @@ class LoadShedder(Generic[C]):
         name: str,
         start: Callable[[C], None],
         writers: Sequence[Commits],
+        writer_of: Callable[[C], Commits | None],
         waiting_max: int,
         is_on: bool,
     ) -> None:
-        """``start`` routes a call that has waited. ``waiting_max`` limits the calls that wait, and the requests."""
+        """``start`` routes a call that has waited. ``waiting_max`` limits the calls that wait, and the requests.
+
+        ``writer_of`` returns the writer that will commit a call, unless the call is a query or goes to another node.
+        """
         self._loop = loop
         self._name = name
         self._start = start
-        self._writers = writers
+        self._limits = {writer: CommitLimit(writer) for writer in writers}
+        self._writer_of = writer_of
+        self._has_gates = False
         self._waiting_max = waiting_max
         self._is_on = is_on
         self._stride = _FIRST_QUOTA
@@ -88,7 +94,6 @@ class LoadShedder(Generic[C]):
         self.countdown: int = self._stride
         """Subtract 1 for each new call. If it is then not positive, pass the call to ``holds_back``."""
         self._backlog: Backlog[C | _Request] = Backlog(start=self._start_item, refuse=self._refuse_item)
-        self._is_limited_by_journal = False
         self._is_one_burst = False
         """True if all waiting calls have arrived in the present slot."""
         self._pace: Pace | None = None
@@ -112,6 +117,11 @@ class LoadShedder(Generic[C]):
     @property
     def has_backlog(self) -> bool:
         return bool(self._backlog)
+
+    @property
+    def has_backlog_of_others(self) -> bool:
+        """True if work waits that is not all from one sender to one entity."""
+        return self._backlog.channels > 1
 
     def close(self) -> None:
         """Refuse the requests that wait. The calls that wait must have ended."""
@@ -144,7 +154,12 @@ class LoadShedder(Generic[C]):
             # This queue has admitted the request, so it lets the request finish.
             extra_share = HOPELESS_SHARE
             self._backlog.refund()
-        if self._backlog.take_room():
+        channel = sender, call.pid
+        within_s = call.deadline - call.begun_s
+        gate = self._closed_gate(call, within_s)
+        if gate is not None:
+            extra_share = min(extra_share, _ADMITTED_SHARE)
+        elif self._backlog.take_room(channel):
             return False
         if self.waiting_calls >= self._waiting_max:
             if not self._is_one_burst:
@@ -155,9 +170,20 @@ class LoadShedder(Generic[C]):
             self._backlog.start_oldest()
         call.context = copy_context()
         self.waiting_calls += 1
-        within_s = call.deadline - call.begun_s
-        self._backlog.add(call, (sender, call.pid), begun_s=call.begun_s, within_s=within_s, extra_share=extra_share)
+        self._backlog.add(call, channel, begun_s=call.begun_s, within_s=within_s, extra_share=extra_share, gate=gate)
         return True
+
+    def _closed_gate(self, call: C, within_s: float) -> CommitLimit | None:
+        """Return the limit of the call's database, if the call must wait for room there."""
+        if not self._has_gates:
+            return None
+        writer = self._writer_of(call)
+        if writer is None:
+            return None
+        limit = self._limits[writer]
+        if not limit.applies_to(within_s) or self._backlog.pass_gate(limit):
+            return None
+        return limit
 
     def _sample(self) -> None:
         now_s = self._loop.time()
@@ -184,7 +210,7 @@ class LoadShedder(Generic[C]):
         item.context.run(self._start, item)
         return True
 
-    def _refuse_item(self, item: C | _Request) -> bool:
+    def _refuse_item(self, item: C | _Request, gate: Hashable) -> bool:
         if isinstance(item, _Request):
             return self._end_wait(item, is_admitted=False)
         if item.attempt > 1 or item.progress != "queued":
@@ -193,7 +219,10 @@ class LoadShedder(Generic[C]):
             return False
         self.waiting_calls -= 1
         self.refused_calls += 1
-        item.fail(self._lacking_capacity("calls"))
+        if gate is None:
+            item.fail(self._lacking_processor("calls"))
+        else:
+            item.fail(self._overloaded("calls", "the queue for the journal", "the capacity of the database"))
         return True
 
     # ------------------------------------------------------------------------------------------------------ requests
@@ -210,14 +239,14 @@ class LoadShedder(Generic[C]):
                 self._caught_up_s = now_s
         arrived_s = now_s - waited_s
         is_admitted = waited_s <= HOPELESS_SHARE * deadline_s or not self._is_on
-        if is_admitted and self._is_busy() and not self._backlog.take_room(weight):
+        if is_admitted and self._is_busy() and not self._backlog.take_room(None, weight):
             is_admitted = await self._wait_for_slot(arrived_s, deadline_s, weight)
             waited_s += self._loop.time() - now_s
         if self._is_closed:
             raise Unavailable(self._name, "its node is stopping")
         if not is_admitted:
             self.refused_requests += weight
-            raise self._lacking_capacity("requests")
+            raise self._lacking_processor("requests")
         if waited_s > _SOCKET_WAIT_S and transport is not None and transport.is_closing():
             raise Unavailable(self._name, "its client has closed the connection")
         if waited_s or self._pace is not None or _request_wait.get() is not _NO_WAIT:
@@ -241,9 +270,7 @@ class LoadShedder(Generic[C]):
 
     # ------------------------------------------------------------------------------------------------------ refusals
 
-    def _lacking_capacity(self, kind: str) -> Overloaded:
-        if self._is_limited_by_journal:
-            return self._overloaded(kind, "the queue for the journal", "the capacity of the database")
+    def _lacking_processor(self, kind: str) -> Overloaded:
         return self._overloaded(kind, "the queue for the processor", "the number of nodes")
 
     def _overloaded(self, kind: str, queue: str, remedy: str, waiting: int = 0) -> Overloaded:
@@ -263,20 +290,22 @@ class LoadShedder(Generic[C]):
         if self._timer is None:
             self._watch()
         # A late timer would run only after everything that has arrived during the long turn.
-        if self._pace is None and self._may_be_busy() and (self._is_timer_late() or not self._journal_room()):
+        if self._pace is None and self._may_be_busy() and (self._is_timer_late() or 0 in self._rooms().values()):
             self._become_busy()
         return self._pace is not None
 
     def _may_be_busy(self) -> bool:
         return self._is_on and not self._is_closed
 
-    def _journal_room(self) -> float:
-        """A slow partition must not hold up the calls to the others, so the roomiest one counts."""
+    def _rooms(self) -> dict[Hashable, float]:
+        """Return the room of each database that limits its commands."""
         now_s = self._loop.time()
-        room = 0.0
-        for writer in self._writers:
-            room = max(room, room_in(writer, now_s))
-        return room
+        rooms: dict[Hashable, float] = {}
+        for limit in self._limits.values():
+            room = limit.room(now_s)
+            if room < inf:
+                rooms[limit] = room
+        return rooms
 
     def _watch(self) -> None:
         self._has_had_work = False
@@ -318,18 +347,18 @@ class LoadShedder(Generic[C]):
             self._pace = None
             self._watch()
             return
-        self._pace.slot_ended(lasted_s, was_used_up=bool(self._backlog) and not self._is_limited_by_journal)
+        self._pace.slot_ended(lasted_s, was_used_up=self._backlog.lacks_quota)
         self._begin_slot(self._pace)
 
     def _begin_slot(self, pace: Pace) -> None:
         # The timer comes first, because a handler may raise `SystemExit`, and the process may survive that.
         self._call_later(SLOT_MIN_S, self._end_slot)
-        room = inf
+        rooms = self._rooms()
         # A commit takes several turns, so on a blocked loop its time says nothing about the journal.
-        if pace.other_work_s < _LONG_TURN_S:
-            room = self._journal_room()
-        self._is_limited_by_journal = room <= pace.quota
-        self._backlog.begin_slot(self._ticked_s, min(pace.quota, room))
+        if pace.other_work_s >= _LONG_TURN_S:
+            rooms.clear()
+        self._has_gates = bool(rooms)
+        self._backlog.begin_slot(self._ticked_s, pace.quota, rooms)
         self._is_one_burst = not self._backlog
 
     def _call_later(self, delay_s: float, tick: Callable[[], None]) -> None:

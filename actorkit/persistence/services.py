@@ -122,7 +122,7 @@ class EntityServices:
     fatal: Callable[[JournalFailed], None]
     """Stops the node after a failure that it cannot recover from."""
     has_backlog: Callable[[], bool] = bool
-    """Returns whether new work waits in the node's queue."""
+    """Returns whether the node's queue holds work beside that of one sender to one entity."""
     system: Any = None
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.load.backlog import PATIENT_SHARE, Backlog
+from actorkit.load.backlog import Backlog
 from actorkit.load.transit import Transit
 
 pytestmark = pytest.mark.thorough
@@ -21,7 +21,7 @@ def test_items_end_once_and_in_order_and_none_is_refused_before_one_was_late(slo
         ended.append((item, True))
         return True
 
-    def refuse(item):
+    def refuse(item, _):
         ended.append((item, False))
         return True
 
@@ -36,7 +36,7 @@ def test_items_end_once_and_in_order_and_none_is_refused_before_one_was_late(slo
         before = len(ended)
         backlog.begin_slot(now_s, quota)
         assert sum(is_started for _, is_started in ended[before:]) <= quota
-        assert not (backlog and backlog.take_room())
+        assert not (backlog and backlog.take_room(None))
         for item, is_started in ended[before:]:
             waited_s = now_s - arrived_s[item]
             if is_started:
@@ -60,12 +60,12 @@ def test_a_heavy_item_starts_when_the_first_of_as_many_single_items_would(slots)
         for weight in arrivals:
             item = len(weights)
             weights.append(weight)
-            if heavy.take_room(weight):
+            if heavy.take_room(None, weight):
                 started.append(item)
             else:
                 heavy.add(item, None, begun_s=0, within_s=5, weight=weight)
             for _ in range(weight):
-                if singles.take_room():
+                if singles.take_room(None):
                     started_singly.append(item)
                 else:
                     singles.add(item, None, begun_s=0, within_s=5)
@@ -87,19 +87,25 @@ def test_the_patience_shrinks_while_items_are_refused_and_grows_back():
     now_s = 0.0
     refused_after_s = []
 
-    def refuse(arrived_s):
+    def refuse(arrived_s, _):
         refused_after_s.append(now_s - arrived_s)
         return True
 
+    def offer(arrivals, for_s):
+        nonlocal now_s
+        refused_after_s.clear()
+        for _ in range(10 * for_s):
+            for _ in range(arrivals):
+                backlog.add(now_s, None, begun_s=now_s, within_s=5)
+            now_s += 0.1
+            backlog.begin_slot(now_s, 2)
+
     backlog = Backlog(start=lambda _: True, refuse=refuse)
-    for arrivals in [6] * 120 + [0] * 60:
-        for _ in range(arrivals):
-            backlog.add(now_s, None, begun_s=now_s, within_s=5)
-        now_s += 0.1
-        backlog.begin_slot(now_s, 2)
-    assert refused_after_s[0] == pytest.approx(3, abs=0.15)
-    assert refused_after_s[-1] == pytest.approx(0.2, abs=0.15)
-    assert backlog.patience == PATIENT_SHARE
+    for _ in range(2):
+        offer(6, 12)
+        assert refused_after_s[0] == pytest.approx(3, abs=0.15)
+        assert refused_after_s[-1] == pytest.approx(0.2, abs=0.15)
+        offer(0, 6)
 
 
 @given(

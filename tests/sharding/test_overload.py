@@ -13,11 +13,10 @@ from actorkit.ids import shard_of
 from actorkit.remoting import RemotingSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu
+from actorkit.testing.simulation.store import StoreConnection
 from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
 
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=60), remoting=RemotingSettings(idle_timeout_s=60))
-FULL_JOURNAL_S = 2
-"""A call waits in the queue, for the commit in flight, and for its own. A full commit takes 0.7 s."""
 
 
 async def price(system, number):
@@ -274,7 +273,7 @@ def test_a_call_whose_deadline_passes_in_the_socket_of_a_stalled_owner_is_not_ex
     assert (2 in run(story, nodes=2, settings=PATIENT)) == is_executed
 
 
-@pytest.mark.parametrize("commit_s", [0.2, pytest.param(0.6, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("commit_s", [0.2, *(pytest.param(each, marks=pytest.mark.slow) for each in (0.6, 1.0))])
 @pytest.mark.thorough
 def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
     async def call(system, number):
@@ -304,7 +303,7 @@ def test_overload_of_the_journal_is_refused_although_the_loop_is_idle(monkeypatc
     late = [each for each in run(story) if each.due_s >= 15]
     assert set(names(late)) == {"answered", "Overloaded"}
     assert names(late)["answered"] >= 0.8 * PEAK * 5
-    assert max(each.took_s for each in late) < FULL_JOURNAL_S
+    assert max(each.took_s for each in late) < 1
 
 
 @pytest.mark.parametrize(
@@ -349,6 +348,57 @@ def test_nothing_waits_or_is_refused_if_shedding_is_off(call):
         return outcomes
 
     assert "Overloaded" not in names(run(story, settings=settings))
+
+
+@pytest.mark.verifies("P9")
+@pytest.mark.thorough
+def test_a_full_partition_refuses_its_commands_and_holds_up_no_others(monkeypatch):
+    ids = {0: [], 1: []}
+    for number in range(40):
+        ids[shard_of(f"slow-quote/{number}", 8) % 2].append(str(number))
+    append = StoreConnection.append
+
+    def calls_to(partition):
+        return lambda system, number: system.get(Quote, ids[partition][number % 10]).price_quickly()
+
+    async def story(world):
+        (node,) = world.nodes
+        turn = asyncio.Lock()
+
+        async def append_slowly(connection, batch):
+            if batch[0].shard % 2:
+                async with turn:
+                    await asyncio.sleep(len(batch) / PEAK)
+            return await append(connection, batch)
+
+        monkeypatch.setattr(StoreConnection, "append", append_slowly)
+        full = offer(world, node, calls_to(1), rate=2 * PEAK, seconds=16)
+        return await asyncio.gather(full, offer(world, node, calls_to(0), rate=PEAK / 2, seconds=16))
+
+    full, healthy = run(story, partitions=2)
+    late = [each for each in full if each.due_s >= 11]
+    assert set(names(late)) == {"answered", "Overloaded"}
+    assert names(late)["answered"] >= 0.8 * PEAK * 5
+    assert set(names(healthy)) == {"answered"}
+    assert max(each.took_s for each in healthy) < 0.5
+
+
+@pytest.mark.thorough
+def test_a_patient_batch_and_ordinary_requests_share_the_node():
+    async def batch(system):
+        await make_busy(system)
+        quotes = [system.get(Quote, str(number % 20)) for number in range(round(10 * PEAK))]
+        await asyncio.gather(*(quote.price.options(deadline_s=120)() for quote in quotes))
+
+    async def story(world):
+        (node,) = world.nodes
+        requests = offer(world, node, serve_a_request, rate=PEAK / 10, seconds=12)
+        outcomes, _ = await asyncio.gather(requests, on(world, node, batch))
+        return outcomes
+
+    outcomes = run(story)
+    assert set(names(outcomes)) == {"answered"}
+    assert max(each.took_s for each in outcomes) < 1
 
 
 def delay_commits(system, seconds_for, monkeypatch):
@@ -425,7 +475,7 @@ def test_calls_do_not_get_slower_in_a_long_overload_and_no_limit_outlasts_it(mon
         return overload, await offer(world, node, call, rate=10 * PEAK, seconds=5)
 
     overload, afterwards = run(story)
-    assert max(each.took_s for each in overload if each.due_s >= 30) < FULL_JOURNAL_S
+    assert max(each.took_s for each in overload if each.due_s >= 30) < 1
     assert set(names(each for each in afterwards if each.due_s >= 3)) == {"answered"}
 
 
