@@ -18,7 +18,7 @@ import click
 import actorkit
 from bench.http.sale_client import Backend, Balancer, get
 from bench.http.sale_cluster import NEXT_RELEASE, RELEASE, ROOT, Node, create_pools, prepare_for_nodes
-from bench.http.sale_load import STATUS_NAMES, SteadyLoad
+from bench.http.sale_load import KINDS, STATUS_NAMES, SteadyLoad
 from bench.measure import RESULTS
 from bench.processes import percentiles
 from bench.quota import cpu_quota, cpu_s
@@ -29,6 +29,7 @@ from tests.support.waiting import until
 SHARE_OF_PEAK = 0.7
 PEAKS_RATIO_MAX = 1.15
 OVERLOAD = 3
+WARM_UP = 3
 DEADLINE_S = 5.0
 PATIENCE_S = 300.0
 """The longest wait for the set-up, a start or a stop."""
@@ -88,6 +89,8 @@ class Deploy:
         async with asyncio.timeout(PATIENCE_S):
             await create_pools(self._journal, self._load.ledger, self._plan.hot_reservations)
         await asyncio.gather(*map(self._start, self._remaining))
+        # The first requests activate the pools, and would lower the peak.
+        await self._load.closed_loop(WARM_UP * self._plan.steady_s)
         before = await self._peak("before")
         await self._start(self._third)
 
@@ -204,6 +207,11 @@ class Deploy:
         in_time = sum(each["ended_s"] - each["due_s"] <= DEADLINE_S for each in served)
         goodput = in_time / (ended_s - began_s) / peak.rate
         self._say(f"at {OVERLOAD} times the peak, goodput is {goodput:.0%} of the peak; {_statuses(ended)}")
+        # The kinds differ in cost, so goodput also depends on which of them are refused.
+        for number, kind in enumerate(KINDS):
+            answers = [each["status"] in ANSWERED for each in ended if each["kind"] == number]
+            if answers:
+                self._say(f"  {kind}: {sum(answers) / len(answers):.0%} served")
         refused = sum(each["status"] == 429 for each in ended)
         if refused:
             refusal_s = (ended_cpu_s - began_cpu_s - len(served) * peak.request_cpu_s) / refused
