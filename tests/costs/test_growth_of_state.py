@@ -191,6 +191,8 @@ def test_a_large_snapshot_is_made_and_read_in_slices_that_do_not_grow(monkeypatc
     monkeypatch.setattr("actorkit.persistence.slices._SLICE_BYTES", 2_000)
     monkeypatch.setattr("actorkit.persistence.slices._SLICE_PARTS", 200)
     monkeypatch.setattr("actorkit.persistence.snapshots._LARGE_PARTS", 500)
+    # The count is per turn, and virtual time stands still while the test spins. So a pause lasts one turn.
+    monkeypatch.setattr("actorkit.load.background.give_way", lambda worked_s: asyncio.sleep(0))
     assert 0 < most_bookings_made_in_one_turn(10 * N) <= 2 * most_bookings_made_in_one_turn(N)
 
 

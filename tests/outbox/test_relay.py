@@ -467,7 +467,7 @@ async def test_many_due_reminders_pause_only_while_requests_wait_and_all_fire(
 ) -> None:
     system = await nodes.start(journal)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
-    monkeypatch.setattr(type(system.region.shedder), "waiting_requests", waiting)
+    monkeypatch.setattr(type(system.region.shedder), "has_backlog", bool(waiting))
     await asyncio.sleep(2)
     assert system.relay.delivered == 1_000
     has_paused = Parrot.tried[-1][2] - Parrot.tried[0][2] > 0.1

@@ -34,7 +34,10 @@ class Probe(PersistentActor[AccountState, Put], name="busy.probe"):
 async def make_busy(system, *active):
     """Activates the given entities with their calls, and then commits a large batch."""
     await asyncio.gather(*active)
-    await asyncio.gather(*(system.get(Account, "ballast").put(1) for _ in range(20)))
+    for _ in range(10):  # A pause of the garbage collector makes the node split the batch.
+        await asyncio.gather(*(system.get(Account, "ballast").put(1) for _ in range(20)))
+        if system.writer.is_busy:
+            break
     assert system.writer.is_busy
     Account.runs.clear()
 

@@ -359,12 +359,22 @@ async def test_a_crash_while_a_snapshot_is_written_harms_nobody(nodes: Nodes) ->
     system = await nodes.start(journal, snapshot_every_events=2)
     account = system.get(Account, "a")
     journal.snapshots_fail = JournalUnavailable("input/output error")
-    outcomes = {f"{number}": await account.note(f"{number}") for number in range(6)}
-    await spin_until(lambda: system.snapshots.failed == 3)
+    outcomes = {}
+
+    async def note_until(condition):
+        """Emit the events of one snapshot, and await it, because the next would replace one that waits."""
+        for _ in range(2):
+            note = str(len(outcomes))
+            outcomes[note] = await account.note(note)
+        await spin_until(condition)
+
+    await note_until(lambda: system.snapshots.failed == 1)
+    await note_until(lambda: system.snapshots.failed == 2)
+    await note_until(lambda: system.snapshots.failed == 3)
     assert await journal.inner.load_snapshots("account/a") == []
     journal.snapshots_fail = None
-    outcomes |= {f"{number}": await account.note(f"{number}") for number in range(6, 10)}
-    await spin_until(lambda: system.snapshots.saved == 2)
+    await note_until(lambda: system.snapshots.saved == 1)
+    await note_until(lambda: system.snapshots.saved == 2)
     await check(nodes, system, journal, "a", outcomes)
 
 
