@@ -11,10 +11,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-from actorkit.errors import CallError, IdempotencyKeyReused, OutcomeUnknown, Overloaded
+from actorkit.errors import CallError, OutcomeUnknown, Overloaded
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.failures import checked_rejection, unreadable_reply
+from actorkit.persistence.failures import checked_rejection, key_reused, unreadable_reply
 from actorkit.persistence.keys import Keys, Recalled
 from actorkit.persistence.output_gate import OutputGate
 from actorkit.persistence.records import decode_outcome
@@ -120,11 +120,7 @@ def _first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None
         return None, OutcomeUnknown(str(call.pid), why)
     digest = outcome.digest + outcome.digest_suffix
     if call.key is not None and not call.handler.signature.is_digest_of(digest, call.args, call.pid.type):
-        return None, IdempotencyKeyReused(
-            f"The idempotency key {call.key!r} was already used on {call.pid} for another command or other arguments. "
-            "Use a new key for each new command. If this is a retry, a deploy has changed the form of its arguments: "
-            "the first attempt was executed, so do not repeat it under a new key."
-        )
+        return None, key_reused(call.key, str(call.pid), outcome.code)
     try:
         if call.handler.recall is not None:
             return call.handler.recall(outcome), None

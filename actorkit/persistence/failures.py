@@ -9,6 +9,7 @@ from actorkit.errors import (
     ActorFailed,
     CallError,
     HandlerFailed,
+    IdempotencyKeyReused,
     OutcomeUnknown,
     Overloaded,
     RecoveryFailed,
@@ -113,3 +114,18 @@ def failure_of(error: BaseException, target: str) -> Failure:
 
 def _text(text: str) -> str:
     return text[:TEXT_MAX_CHARS].encode(errors="replace").decode()
+
+
+def key_reused(key: str | None, target: str, rejection_code: str) -> IdempotencyKeyReused:
+    """Return the error for a key that belongs to another call. ``rejection_code`` is empty if that call succeeded."""
+    what = f"The idempotency key {key!r} was already used on {target} for another call or other arguments."
+    if rejection_code:
+        return IdempotencyKeyReused(
+            f"{what} That attempt was rejected with {rejection_code!r} and had no effect, but the key keeps the "
+            "rejection. Use a new key. To try again under the same key in future, declare the rejection's class with "
+            "remembered=False."
+        )
+    return IdempotencyKeyReused(
+        f"{what} Use a new key for each new command or transaction. If this is a retry, its arguments have changed, "
+        "perhaps through a deploy: the first attempt was executed, so do not repeat it under a new key."
+    )

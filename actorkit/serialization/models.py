@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache, cached_property, lru_cache, partial
@@ -61,6 +61,11 @@ def dumped(value: Any) -> Any:
     """Convert a Pydantic model to the dict that is stored for it. This is msgspec's ``enc_hook``."""
     cls = value.__class__
     if not is_model(cls):
+        if isinstance(value, Awaitable):
+            raise TypeError(
+                "this is a call, not its reply. Await it first. In atomically(...), no call can use another's reply: "
+                "use system.transact(...), which can read first"
+            )
         raise TypeError(f"a {cls.__name__} cannot be stored here. Declare its type in a model, or give its JSON form")
     try:
         return layout_of(cls).dump(value)

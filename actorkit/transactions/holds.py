@@ -19,6 +19,7 @@ wait in turn.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from itertools import chain
@@ -35,7 +36,6 @@ from actorkit.transactions.order import Loads
 
 if TYPE_CHECKING:
     import asyncio
-    from collections import deque
 
     from actorkit.journal.partitioned.groups import PartitionedStore
 
@@ -47,6 +47,7 @@ _WIND_DOWN_S: Final = 1.0
 """How long it then waits for the remaining holds to end."""
 _PASSED_MAX: Final = 256
 """A hop looks at this many waiting calls for its place."""
+_DOUBTED_MAX: Final = 1_000
 _CHAINED_MAX_S: Final = 0.1
 """The time in one turn of the loop for hops that follow each other at once. Heartbeats and other calls wait for it."""
 
@@ -106,6 +107,8 @@ class Holds:
         self.layouts = Layouts()
         self.senders: dict[Call[Any], Any] = {}
         """The ``Participant`` that waits for the answer to each hop that this node's entities have sent."""
+        self.doubted: deque[str] = deque(maxlen=_DOUBTED_MAX)
+        """The ids of the last transactions that were logged as in doubt. All entities and attempts share one line."""
         self._chained_s = 0.0
         self._loads = Loads()
         self._new: dict[Entity, Rank] = {}

@@ -389,7 +389,9 @@ class Participant:
         draft = self._promised
         if draft is not None:
             entity.services.counters.transaction_doubts += 1
-            _log.warning("transaction.in_doubt", entity=entity.stream, waits_for=waits_for, why=why)
+            if self._call.command_id not in self._holds.doubted:
+                self._holds.doubted.append(self._call.command_id)
+                _log.warning("transaction.in_doubt", entity=entity.stream, waits_for=waits_for, why=why)
             entity.shard.raise_epoch(draft.epoch)
             if not entity.shard.lease_is_valid():
                 # If the promise turns out to be committed, this activation ends before the lease is valid again.
