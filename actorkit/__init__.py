@@ -42,7 +42,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.load.retries import RetryBudget
-from actorkit.node import ActorSystem
+from actorkit.node import ActorSystem, step_system
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
@@ -58,6 +58,7 @@ from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import atomically
+from actorkit.transactions.function_run import Reply, Transaction
 from actorkit.workflow.attempt.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.attempt.hooks import StepAttempt, StepHook, step_attempt, step_hook
 from actorkit.workflow.attempt.retries import Retry
@@ -149,6 +150,7 @@ __all__ = [
     "Presence",
     "Received",
     "Rejected",
+    "Reply",
     "Request",
     "Retry",
     "RetryBudget",
@@ -167,6 +169,7 @@ __all__ = [
     "StepFailed",
     "StepHook",
     "SystemSettings",
+    "Transaction",
     "Unanswered",
     "Unavailable",
     "Vault",
@@ -203,6 +206,7 @@ __all__ = [
     "step_cancelled",
     "step_hook",
     "step_key",
+    "step_system",
     "tune_gc",
     "upcasts",
     "workflow",

@@ -11,7 +11,7 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, TypeVarTuple, cast, overload
 from uuid import UUID
 
 from actorkit import logs
@@ -51,7 +51,9 @@ from actorkit.sharded.actor import ShardedActor
 from actorkit.sharded.declaration import addressable_type_of
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import ATOMICALLY_METHOD
-from actorkit.workflow.attempt.dependencies import Override, overrides_by_dependency
+from actorkit.transactions.function_run import Reply, Transaction
+from actorkit.transactions.transact import Transact
+from actorkit.workflow.attempt.dependencies import Override, dependency, overrides_by_dependency
 from actorkit.workflow.declaration import Workflow, name_of
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.storage.listing import ListedStep, RunListing
@@ -82,6 +84,7 @@ M = TypeVar("M")
 R = TypeVar("R")
 S = TypeVar("S", bound=State)
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 _Task = Callable[["ActorSystem", int], Awaitable[object]]
 
 _FORKED: Final = (
@@ -221,7 +224,7 @@ class ActorSystem:
         self._options = NodeOptions(
             shards=shards,
             entities=tuple(dict.fromkeys((*entities, *singletons))),
-            overrides=overrides_by_dependency(dependencies),
+            overrides={step_system: self, **overrides_by_dependency(dependencies)},
             schedules=None if schedules is None else _declarations(schedules),
             tasks=tasks_by_name(tasks),
             owns=owns and not client,
@@ -603,6 +606,51 @@ class ActorSystem:
     atomically = ATOMICALLY_METHOD
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""
 
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T:
+        """Run `function(tx, *args)` as one transaction, which reads entities and then changes them.
+
+        ::
+
+            async def checkout(tx: Transaction, id: str) -> int:
+                total = await tx.get(Order, id).total()
+                tx.add(tx.get(Order, id).close(), tx.get(Wallet, "ann").charge(total))
+                return total
+
+        The added calls take effect together, and only if each query that the function has awaited still has the same
+        reply. Otherwise the function runs again, so it must have no effects of its own.
+
+        Args:
+            function: An async function whose first parameter is a `Transaction`.
+            *args: Its other arguments.
+            idempotency_key: Makes a retry return the first result or rejection, even if the function would now read
+                other values. It is scoped to the anchor. The function then needs type annotations, as a command does.
+            anchor: With a key, the entity that stores the result. A retry must name the same one.
+            deadline_s: Seconds for all runs together. Defaults to `PersistenceSettings.deadline_default_s`.
+
+        Returns:
+            The function's result. If that is a `Reply`, the reply that it stands for.
+
+        Raises:
+            Exception: The function has raised it, and its reads were current. Nothing has taken effect.
+            CallError: As for `atomically`. `Unavailable` also means that conflicts have lasted until the deadline, or
+                that a node of actorkit 0.5.0 or older is a member.
+            DeclarationError: A query never gives the same reply twice, or a keyed function lacks an annotation.
+            TypeError: There is a key without an anchor.
+        """
+        self._check_started()
+        transact = Transact(
+            self.region, self.get, function, args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
+        )
+        return cast("T", await transact.run(self.members))
+
     def runs(
         self,
         workflow: Workflow[..., Any] | None = None,
@@ -919,3 +967,12 @@ class ActorSystem:
         def ask(self, message: Message) -> Awaitable[Any]:
             self._check_started()
             return ask(self.region, message)
+
+
+@dependency
+async def step_system() -> ActorSystem:
+    """The dependency that gives a step the system that runs it: `system: ActorSystem = inject(step_system)`."""
+    raise ConfigurationError(
+        "This step runs in a worker's slot process, which has no ActorSystem. Make its calls through a Client, or run "
+        "the step on the nodes, without a pool."
+    )

@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
-from typing import Any, Final, Self, TypeVar, Unpack, overload
+from typing import Any, Final, Self, TypeVar, TypeVarTuple, Unpack, overload
 
 import structlog
 
@@ -21,13 +21,14 @@ from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
-from actorkit.persistence.commands import Addressed, EntityReference, addressed
+from actorkit.persistence.commands import Addressed, EntityReference, addressed, referred_by
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharded.actor import ShardedActor
 from actorkit.sharded.declaration import addressable_type_of, sharded_type_of
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import Of, Options, atomically
+from actorkit.transactions.function_run import Reply, Transaction
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.output import Part
@@ -41,6 +42,7 @@ T3 = TypeVar("T3")
 T4 = TypeVar("T4")
 T5 = TypeVar("T5")
 T6 = TypeVar("T6")
+Ts = TypeVarTuple("Ts")
 
 _log = structlog.get_logger("actorkit.client")
 _LOADING_MAX_S: Final = 10.0
@@ -193,6 +195,37 @@ class Client:
             **options: `idempotency_key` and `deadline_s`.
         """
         return self(atomically(*calls, **options))
+
+    def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T:
+        """Runs `function(tx, *args)` as one transaction, as `ActorSystem.transact` does, and returns its result.
+
+        Args:
+            function: An async function whose first parameter is a `Transaction`. It runs on the client's event loop.
+            *args: Its other arguments.
+            idempotency_key: Makes a retry return the first result or rejection.
+            anchor: With a key, the entity that stores the result, as a reference from `get`.
+            deadline_s: Seconds for all runs together.
+        """
+
+        async def transact() -> T:
+            system = self._target.system
+            reference: object = anchor
+            if isinstance(reference, EntityReference):
+                pid, _ = referred_by(reference)
+                self._target.register(pid)
+            return await system.transact(
+                function, *args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
+            )
+
+        return self(transact())
 
     @overload
     def run(self, function: Callable[[ActorSystem], Awaitable[T]], *, timeout_s: float | None = None) -> T: ...
@@ -358,17 +391,21 @@ class _Target(Follower):
         except RuntimeError:
             return 0  # ``begin`` raises the same error, and closes the call.
 
+    def register(self, pid: PersistenceId) -> None:
+        """Makes the class of a reference known to the present system."""
+        cls = self.classes.get(pid.type)
+        sharded = sharded_type_of(cls)
+        if sharded is not None:
+            self.system.sharded.register(sharded)
+        elif cls is not None:
+            self.system.region.register(cls)
+
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         try:
             region = self.system.region
             calls = call.args if call.handler.kind.is_transaction else (call,)
             for each in calls:
-                cls = self.classes.get(each.pid.type)
-                sharded = sharded_type_of(cls)
-                if sharded is not None:
-                    self.system.sharded.register(sharded)
-                elif cls is not None:
-                    region.register(cls)
+                self.register(each.pid)
         except BaseException:
             call.close()
             raise

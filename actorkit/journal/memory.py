@@ -173,6 +173,7 @@ class MemoryJournal:
             gapless_positions=True,
             multi_stream_atomic=True,
             payload_max_bytes=int(min(payload_max_bytes, INT64_MAX)),
+            checks_guards=True,
         )
         self._open = False
         self._generation = 1
@@ -574,7 +575,7 @@ class MemoryJournal:
             if promise.intent:
                 note = note_of_promise(append, promise)
                 self._notes[note[:5]] = note
-            else:
+            elif promise.body:
                 self._shards[promise.shard].promises[promise.stream] = promise.body
 
     async def read_promises(self, shards: Sequence[int], *, after: tuple[int, str], limit: int) -> list[Promise]:

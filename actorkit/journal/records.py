@@ -31,6 +31,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """True if one batch is one transaction, so that its appends become visible together."""
     payload_max_bytes: int
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
+    checks_guards: bool = False
+    """True if the store knows a ``Promise`` with an empty body. Otherwise it never gets one."""
 
 
 Feature: TypeAlias = Literal[
@@ -172,7 +174,11 @@ class Promise(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The epoch under which the append was decided. The store checks it and does not keep it, so reads return 0."""
     stream: str
     body: bytes
-    """The encoded append. The store reads only ``version_of``. ``payload_max_bytes`` does not apply to it."""
+    """The encoded append. The store reads only ``version_of``. ``payload_max_bytes`` does not apply to it.
+
+    If it is empty, the promise is a *guard* for a stream that was only read: the store checks its epoch, and keeps
+    nothing. See ``Capabilities.checks_guards``.
+    """
     intent: int = 0
     """The number of the stream's intent, if the transaction is decided in another partition. See ``Crossings``."""
 

@@ -34,6 +34,8 @@ class Kind:
     """True if the call runs one method of the entity's class."""
     is_transaction: bool = False
     """True if the call has no entity of its own, and goes to the node's coordinator of transactions."""
+    is_checked: bool = False
+    """True for a transaction of ``transact``. Its calls may be checks, and its reply is the transaction's record."""
     is_hop: bool = False
     """True if the call carries a transaction to an entity. It may hold the entity, and later calls may overtake it."""
     is_forwarded: bool = False
@@ -48,6 +50,8 @@ MESSAGES: Final = Kind(name="command", writes=True, carries_messages=True)
 """The kind of ``messages.DELIVERY``, the call by which the relay delivers messages and reminders."""
 TRANSACTION: Final = Kind(name="transaction", writes=True, takes_key=True, is_transaction=True)
 SNAPSHOT: Final = Kind(name="snapshot", writes=False, is_transaction=True)
+CHECKED_TRANSACTION: Final = Kind(name="transaction", writes=True, takes_key=True, is_transaction=True, is_checked=True)
+CHECKED_SNAPSHOT: Final = Kind(name="snapshot", writes=False, is_transaction=True, is_checked=True)
 FIRST_HOP: Final = Kind(name="transaction", writes=True, is_hop=True)
 """The kind of the call that carries a transaction from its coordinator to its first entity."""
 NEXT_HOP: Final = Kind(name="transaction", writes=True, is_hop=True, is_forwarded=True)

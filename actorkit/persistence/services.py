@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -96,6 +96,14 @@ class Publisher(Protocol):
         ...
 
 
+class SharedHold(Protocol):
+    """The transactions that have read an entity, and are not decided yet."""
+
+    def holds_back(self, entity: Any, call: Any, /) -> bool:
+        """Return whether a call that may write must wait for them. It is then first in the entity's queue."""
+        ...
+
+
 @dataclass(kw_only=True, slots=True)
 class EntityServices:
     """The services that all entities of a node share."""
@@ -137,6 +145,8 @@ class EntityServices:
     """
     blocked: dict[str, JournalError] = field(default_factory=dict[str, JournalError])
     """The streams that may lack their part of a committed transaction, each with the reason. They accept no calls."""
+    readers: Mapping[str, SharedHold] = field(default_factory=dict[str, SharedHold])
+    """The streams that transactions have read, and that must not change until those have ended."""
     extensions: dict[type[Any], Any] = field(default_factory=dict[type[Any], Any])
     """Objects that higher layers provide for their built-in entities, by class."""
 

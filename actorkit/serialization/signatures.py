@@ -66,12 +66,23 @@ class Signature:
     """For a handler whose arguments contain encoded values: removes their marks, which must not change a digest."""
 
     def __init__(
-        self, owner: str, function: Callable[..., Any], namespace: Mapping[str, Any], *, bound: bool = True
+        self,
+        owner: str,
+        function: Callable[..., Any],
+        namespace: Mapping[str, Any],
+        *,
+        bound: bool = True,
+        returns: Any = None,
     ) -> None:
-        """Inspect ``function``. If ``bound`` is true, its first parameter is ``self`` and not an argument of calls."""
+        """Inspect ``function``. If ``bound`` is true, its first parameter is ``self`` and not an argument of calls.
+
+        ``returns`` replaces its return type.
+        """
         self.name = function.__name__
         self.where = f"{owner}.{self.name}"
         self.hints = hints = hints_of(self.where, function, namespace)
+        if returns is not None:
+            hints["return"] = returns
         if "return" not in hints:
             raise DeclarationError(f"{self.where} has no return annotation. Add one, or -> None if it returns nothing.")
         parameters = list(inspect.signature(function).parameters.values())[bound:]

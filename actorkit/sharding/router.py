@@ -19,7 +19,8 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
 from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.shard import Shard
-from actorkit.transactions.participant import EXPIRY_MARGIN_S, HOPS
+from actorkit.transactions.hop_handlers import HOPS
+from actorkit.transactions.participant import EXPIRY_MARGIN_S
 
 
 class Router:

@@ -22,6 +22,7 @@ from actorkit.persistence.commands import Method
 from actorkit.persistence.kinds import SNAPSHOT, TRANSACTION
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES, Encoding
 from actorkit.serialization.signatures import Signature
+from actorkit.transactions.checks import READ
 
 CALLS_MAX: Final = 64
 SIZE_MAX_BYTES: Final = CONTENT_MAX_BYTES
@@ -51,6 +52,12 @@ class Item(msgspec.Struct, frozen=True):
     encoded_args: bytes
     size_bytes: int
     """The bytes that the call counts against ``SIZE_MAX_BYTES``, before its handler has run."""
+    expected: bytes = b""
+    """For a read or a check of ``transact``; see ``checks.py``."""
+
+    @property
+    def is_check(self) -> bool:
+        return self.expected not in (b"", READ)
 
     def __repr__(self) -> str:
         return f"{self.pid}.{self.handler.name}({', '.join(map(repr, self.args))})"
@@ -173,42 +180,60 @@ def _items_of(calls: Sequence[Of[Any]]) -> tuple[Item, ...]:
         remedy = "Split the work into several transactions, or use a workflow." if calls else "Pass at least one."
         raise ValueError(f"A transaction takes 1 to {CALLS_MAX} calls, not {len(calls)}. {remedy}")
     items: list[Item] = []
-    size_bytes = 0
     for index, call in enumerate(calls):
-        if not isinstance(call, Call):
-            raise TypeError(f"Argument {index} of the transaction {_describe(call)}")
-        why = _why_unsuitable(call, calls[0])
-        if why:
-            raise TypeError(f"Argument {index} of the transaction, {call.pid}.{call.handler.name}, {why}")
-        call.close()
-        encoded = call.encoded_args
-        # A character of an id takes up to four bytes.
-        item = Item(call.pid, call.handler, call.args, encoded, len(encoded) + 4 * len(call.pid.id))
-        size_bytes += item.size_bytes
-        items.append(item)
+        items.append(item_of(call, index, "atomically"))
+        if cast("Call[Any]", call).target is not cast("Call[Any]", calls[0]).target:
+            raise TypeError(
+                f"Argument {index} of the transaction, {items[-1].pid}.{items[-1].handler.name}, belongs to another "
+                "system, client or run than the first call. Get all references from the same one."
+            )
+    check_size(items)
+    return tuple(items)
+
+
+def item_of(call: object, index: int | None, taker: str) -> Item:
+    """Use up a call for a transaction. Errors name its ``index``, and the function ``taker`` that got it."""
+    if not isinstance(call, Call):
+        raise TypeError(f"{_name_of(index)} {_describe(call, taker)}")
+    why = _why_unsuitable(call, taker)
+    if why:
+        raise TypeError(f"{_name_of(index)}, {call.pid}.{call.handler.name}, {why}")
+    call.close()
+    encoded = call.encoded_args
+    # A character of an id takes up to four bytes.
+    return Item(call.pid, call.handler, call.args, encoded, len(encoded) + 4 * len(call.pid.id))
+
+
+def _name_of(index: int | None) -> str:
+    if index is None:
+        return "A call of the transaction"
+    return f"Argument {index} of the transaction"
+
+
+def check_size(items: Sequence[Item]) -> None:
+    size_bytes = sum([item.size_bytes for item in items])
     if size_bytes > SIZE_MAX_BYTES:
         raise ValueTooLarge(
             f"The arguments of the transaction have {size_bytes:,} bytes, and the limit is {SIZE_MAX_BYTES:,}. Store "
             "large values elsewhere, or split the work into several transactions."
         )
-    return tuple(items)
 
 
-def _describe(argument: object) -> str:
+def _describe(argument: object, taker: str) -> str:
     """Say what is wrong with an argument that is not a ``Call``. Its value is left out, because it may be secret."""
     what = f"has the type {type(argument).__name__}, and is not the call of a command or query."
     if isinstance(argument, list | tuple | set | Iterator):
-        return f"{what} Unpack it: atomically(*calls)."
+        return f"{what} Unpack it: {taker}(*calls)."
     if isfuture(argument):
         return f"{what} Its call has already begun, outside the transaction. Pass calls without begin() or a task."
     if isinstance(argument, Coroutine):
         return f"{what} Functions, steps and workflows cannot take part. Use a workflow to combine them with entities."
-    return f"{what} Call the method, and do not await it: atomically(alice.withdraw(5), bob.deposit(5))."
+    return f"{what} Call the method, and do not await it: {taker}(alice.withdraw(5), bob.deposit(5))."
 
 
-def _why_unsuitable(call: Call[Any], first: object) -> str:
+def _why_unsuitable(call: Call[Any], taker: str) -> str:
     if call.handler.kind.is_transaction:
-        return "is a transaction itself. Pass all calls to one atomically(...)."
+        return f"is a transaction itself. Pass all calls to one {taker}(...)."
     if call.handler.kind.is_sharded:
         return "goes to a ShardedActor, whose effects cannot be undone. Await it before or after the transaction."
     if not call.handler.in_transactions:
@@ -220,8 +245,6 @@ def _why_unsuitable(call: Call[Any], first: object) -> str:
         return "was already awaited, sent or used. Call the method again to make a new call."
     if call.key is not None or call.deadline_s is not None:
         return "has options of its own. Pass idempotency_key and deadline_s to atomically(...) instead."
-    if isinstance(first, Call) and call.target is not first.target:
-        return "belongs to another system, client or run than the first call. Get all references from the same one."
     return ""
 
 

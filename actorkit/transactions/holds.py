@@ -10,6 +10,9 @@ circle. A transaction that breaks the rule is sent back, and its coordinator run
 Hops wait at a held entity in the order of their transactions' age. In the order of arrival, a transaction would queue
 again at each entity and after each retry, and keep its earlier entities held meanwhile.
 
+Transactions that only read an entity share it (``reader.py``). The first call that may write waits for them, and all
+later calls wait behind it, so it is not starved. The entity then counts as held, under its readers' lowest rank.
+
 Most holds end within milliseconds, so only those that last for a whole tick are checked.
 
 A hop that still waits when it is too late to run is sent back at once, wherever it waits. At its deadline, the answer
@@ -28,6 +31,8 @@ from typing import TYPE_CHECKING, Any, Final
 from actorkit._util.deadlines import TICKS_PER_S, Deadlines
 from actorkit.errors import Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.groups import router_of
+from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Rank, Verdict
@@ -50,6 +55,14 @@ _PASSED_MAX: Final = 256
 _DOUBTED_MAX: Final = 1_000
 _CHAINED_MAX_S: Final = 0.1
 """The time in one turn of the loop for hops that follow each other at once. Heartbeats and other calls wait for it."""
+
+
+def can_guard(store: Store) -> bool:
+    """Return whether a transaction that writes may share the entities that it reads.
+
+    A partition cannot check the epoch of another's shard.
+    """
+    return store.capabilities.checks_guards and router_of(store) is None
 
 
 def queue_by_age(waiting: deque[Call[Any]], hop: Call[Any]) -> None:
@@ -88,6 +101,34 @@ class _LateHop:
             call.reply(Verdict(error=error, try_again=True))
 
 
+class _Readers:
+    """The hops that share one entity. Implements ``SharedHold``."""
+
+    __slots__ = ("_holds", "ranks", "shard", "waiter")
+
+    def __init__(self, holds: Holds, shard: int) -> None:
+        self._holds = holds
+        self.shard = shard
+        self.ranks: dict[Call[Any], Rank] = {}
+        self.waiter: Entity | None = None
+        """The activation whose first waiting call waits for the readers."""
+
+    def holds_back(self, entity: Entity, call: Call[Any]) -> bool:
+        only_reads = call.handler.kind.is_hop and call.args[0].stops[0].has_only_checks
+        # A resent hop must not pass its earlier copy, which may still commit.
+        has_copy = call.attempt > 1 and any(each.command_id == call.command_id for each in self.ranks)
+        if only_reads and not has_copy:
+            return False
+        if entity.waiting is None:
+            entity.waiting = deque()
+        entity.waiting.appendleft(call)
+        if self.waiter is not None:
+            self._holds.remove(self.waiter)
+        self.waiter = entity
+        self._holds.add(entity, min(self.ranks.values()))
+        return True
+
+
 class Holds:
     """The services that the participants of one node share. ``EntityServices.provided`` returns it."""
 
@@ -98,12 +139,19 @@ class Holds:
         begin: Callable[[Call[Any]], asyncio.Future[Any]],
         is_reachable: Callable[[PersistenceId], bool],
         router: PartitionedStore | None = None,
+        has_guards: bool = False,
     ) -> None:
-        """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity would be delivered soon."""
+        """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity would be delivered soon.
+
+        ``has_guards`` is the result of ``can_guard`` for the store.
+        """
         self._loop = loop
         self.begin = begin
         self.is_reachable = is_reachable
         self.router = router
+        self._has_guards = has_guards
+        self.readers: dict[str, _Readers] = {}
+        """The shared holds by stream, because they outlive an activation."""
         self.layouts = Layouts()
         self.senders: dict[Call[Any], Any] = {}
         """The ``Participant`` that waits for the answer to each hop that this node's entities have sent."""
@@ -170,6 +218,7 @@ class Holds:
         """
         now_s = self._loop.time()
         has_holds = any(entity.shard.number == shard for entity in chain(self._new, self._old))
+        has_holds = has_holds or any(each.shard == shard for each in self.readers.values())
         if has_holds and now_s < self._awaiting_gap.setdefault(shard, now_s + _GAP_WAIT_S):
             return False
         until_s = self._leaving.setdefault(shard, now_s + _WIND_DOWN_S)
@@ -186,14 +235,42 @@ class Holds:
         """Note that this node has acquired a shard, whose entities' loads it has not measured yet."""
         self._loads.taken_over(self._loop.time())
 
-    def visit(self, entity: Entity, hop: Hop) -> int:
-        """Count a transaction's visit to an entity, and return the entity's load level."""
+    def visit(self, entity: Entity, call: Call[Any]) -> int:
+        """Count a hop's visit to an entity, and return the entity's load level."""
+        hop: Hop = call.args[0]
         waiting = len(entity.waiting or ())
         now_s = self._loop.time()
         known = max(hop.stops[0].level, 0)
+        holds = len(hop.stops) > 1 and not self.may_share(call)
         return self._loads.visit(
-            entity.stream, version=entity.sequence, waiting=waiting, now_s=now_s, known=known, holds=len(hop.stops) > 1
+            entity.stream, version=entity.sequence, waiting=waiting, now_s=now_s, known=known, holds=holds
         )
+
+    def may_share(self, call: Call[Any]) -> bool:
+        """Return whether a hop would hold its entity, and may share that hold with other readers."""
+        stops = call.args[0].stops
+        if len(stops) == 1:
+            return False
+        return not call.handler.kind.writes or (self._has_guards and stops[0].has_only_checks)
+
+    def share(self, entity: Entity, call: Call[Any]) -> None:
+        """Record that a hop has read an entity, and waits for its next one."""
+        readers = self.readers.get(entity.stream)
+        if readers is None:
+            readers = _Readers(self, entity.shard.number)
+            self.readers[entity.stream] = readers
+        readers.ranks[call] = call.args[0].stops[0].rank
+
+    def unshare(self, stream: str, call: Call[Any]) -> None:
+        """End a hop's shared hold. After the last one, the waiting calls go on."""
+        readers = self.readers[stream]
+        del readers.ranks[call]
+        if readers.ranks:
+            return
+        del self.readers[stream]
+        if readers.waiter is not None:
+            self.remove(readers.waiter)
+            readers.waiter.handle_waiting()
 
     def add(self, entity: Entity, rank: Rank) -> None:
         """Record that a transaction holds an entity while it waits for its next one."""
@@ -226,4 +303,4 @@ class Holds:
             # An earlier attempt of this hop may have committed, so the sender must get an unknown outcome.
             call.fail(error)
         else:
-            call.reply(Verdict(error=error, try_again=True, levels={entity.stream: self.visit(entity, hop)}))
+            call.reply(Verdict(error=error, try_again=True, levels={entity.stream: self.visit(entity, call)}))

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from actorkit.errors import CallError
+from actorkit.errors import CallError, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.records import Promise
 from actorkit.persistence.failures import Failure, failure_of
@@ -36,14 +36,16 @@ Rank: TypeAlias = tuple[int, str]
 pid_of: Final = lru_cache(4096)(PersistenceId.parse)
 
 
-class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     """One call of a transaction, as it is sent to its entity."""
 
     index: int
-    """The call's place in the caller's order."""
+    """The call's place in the caller's order. It is negative for a check of ``transact``."""
     handler: str
     arguments: bytes
     digest: bytes
+    expected: bytes = b""
+    """For a check, the fingerprint that the query's outcome must have; see ``checks.py``."""
 
 
 class Stop(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -57,6 +59,11 @@ class Stop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def rank(self) -> Rank:
         return self.level, self.stream
+
+    @property
+    def has_only_checks(self) -> bool:
+        # The requests are in the order of their indexes.
+        return self.requests[-1].index < 0
 
 
 class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -83,6 +90,8 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """True if that rejection is to be stored with the caller's idempotency key."""
     hold_s: float = HOLD_S
     """If negative, the caller's deadline is near: a hop that has not run fails when the transaction is that old."""
+    is_checked: bool = False
+    """True for a transaction of ``transact``, which may have checks and guards."""
 
     @property
     def reserve_s(self) -> float:
@@ -91,7 +100,10 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """How a transaction ended: with a record, or with an error and certainly without any effect."""
+    """How a transaction ended: with a record, or with an error and certainly without any effect.
+
+    The one exception is the error ``OutcomeUnknown``, which only a ``Reader`` sends.
+    """
 
     record: TransactionRecord | None = None
     encoded: bytes = b""
@@ -114,6 +126,11 @@ class Verdict(msgspec.Struct, frozen=True):
         return self.is_recalled and self.record is not None and self.record.layout is not Layout.FULL
 
 
+def again(stream: str, why: str) -> Verdict:
+    """Return the verdict that makes the coordinator run a transaction again. ``why`` is for the last attempt."""
+    return Verdict(error=Unavailable(stream, why), try_again=True)
+
+
 def stored_verdict(outcome: CommandOutcome) -> Verdict:
     """Return the reply to a hop whose idempotency key has this stored outcome."""
     return Verdict(decode_record(outcome.transaction), outcome.transaction, is_recalled=True)
@@ -132,7 +149,7 @@ class _SentVerdict(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_hop: Final = msgspec.msgpack.Decoder(Hop).decode
+_decode_hop: Final = msgspec.msgpack.Decoder(Hop | dict[str, Hop]).decode
 _decode_sent: Final = msgspec.msgpack.Decoder(_SentVerdict).decode
 
 
@@ -164,13 +181,20 @@ class _HopSignature(Signature):
         self.has_optional_parts = False
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
-        return _encode(bound[0])
+        hop: Hop = bound[0]
+        if hop.is_checked:
+            # Release 0.5.0 cannot decode a map. So it refuses the hop, whose checks it would ignore.
+            return _encode({"checked": hop})
+        return _encode(hop)
 
     def encode_sent(self, bound: tuple[Any, ...]) -> bytes:
-        return _encode(bound[0])
+        return self.encode(bound)
 
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
-        return (_decode_hop(arguments),)
+        sent = _decode_hop(arguments)
+        if isinstance(sent, dict):
+            return (sent["checked"],)
+        return (sent,)
 
     def decode_sent(self, arguments: bytes, digest: bytes) -> tuple[Any, ...]:
         return self.decode(arguments)

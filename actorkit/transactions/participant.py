@@ -13,7 +13,8 @@ never waits for a node that has failed. If the last entity is in another partiti
 *intent*; see ``actorkit.journal.partitioned.decisions``.
 
 A snapshot and an unstored rejection take the same way, without promises. Their verdict passes each entity's output
-gate, which proves that the state it was based on was durable and current.
+gate, which proves that the state it was based on was durable and current. An entity that is only read may be shared
+instead of held; see ``reader.py``.
 
 Consecutive entities on one node pass a hop on, and its verdict back, within one turn of the event loop. On a busy node
 a turn takes many times as long as a hop, so a turn for each entity would use up a large transaction's deadline.
@@ -43,11 +44,10 @@ from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.failures import checked_rejection
-from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
 from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
-from actorkit.transactions.hops import HOLD_MIN_S, HOP_SIGNATURE, Hop, Stop, Verdict, pid_of, stored_verdict
+from actorkit.transactions.hops import HOLD_MIN_S, Hop, Verdict, again, pid_of
 from actorkit.transactions.promises import committed, completed
 from actorkit.transactions.records import Layout, Share, TransactionRecord, encode_record, record_for
 from actorkit.transactions.work import Work
@@ -87,7 +87,9 @@ class Participant:
         "_intent",
         "_levels",
         "_onward",
+        "_onward_handler",
         "_promised",
+        "_stores_share",
         "_work",
         "successor",
     )
@@ -95,9 +97,11 @@ class Participant:
     _answer: asyncio.Future[Verdict]
     """The answer to the hop that this entity has sent."""
 
-    def __init__(self, entity: Entity, call: Call[Verdict]) -> None:
+    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler) -> None:
         self._entity = entity
         self._call = call
+        self._onward_handler = onward_handler
+        self._stores_share = True
         self._hop: Hop = call.args[0]
         self._holds = entity.services.provided(Holds)
         self._levels: dict[str, int] = {}
@@ -113,11 +117,11 @@ class Participant:
     def start(self) -> None:
         entity = self._entity
         hop = self._hop
-        level = self._holds.visit(entity, hop)
+        level = self._holds.visit(entity, self._call)
         if level != max(hop.stops[0].level, 0):
             self._levels[entity.stream] = level
             if hop.may_reorder and len(hop.stops) > 1 and (level, entity.stream) > hop.stops[1].rank:
-                self._abort(_again(entity.stream, "it is too busy to be held"))
+                self._abort(again(entity.stream, "it is too busy to be held"))
                 return
         self._run_when_ready()
 
@@ -152,17 +156,17 @@ class Participant:
             # The hop has expired while it waited.
             entity.held = None
         elif hop.held is not None and self._is_late():
-            self._abort(_again(entity.stream, "the transaction has waited too long for it"))
+            self._abort(again(entity.stream, "the transaction has waited too long for it"))
         elif not is_last and not self._holds.is_reachable(pid_of(hop.stops[1].stream)):
             # Holding this entity would only spread the failure.
-            self._abort(_again(hop.stops[1].stream, "no node that can be reached serves its shard"))
+            self._abort(again(hop.stops[1].stream, "no node that can be reached serves its shard"))
         elif not is_last and self._holds.is_winding_down(entity.shard.number):
-            self._abort(_again(entity.stream, "its shard is moving to another node"))
+            self._abort(again(entity.stream, "its shard is moving to another node"))
         elif may_store and self._holds.router is not None and (why := self._holds.why_stalled(hop)):
-            self._abort(_again(entity.stream, why))
+            self._abort(again(entity.stream, why))
         elif may_store and not entity.services.features.is_on("transactions"):
             self._turn_on("transactions")
-        elif may_store and not is_last and entity.gate.answers is not None:
+        elif may_store and not is_last and self._awaits_appends():
             entity.hold(call)
             entity.gate.on_empty = partial(entity.services.loop.call_soon, self._resume)
         elif may_store and not is_last and not entity.shard.seems_owned():
@@ -170,6 +174,9 @@ class Participant:
             entity.shard.wait_for_lease(partial(self._soon, self._run_when_ready))
         else:
             self._run()
+
+    def _awaits_appends(self) -> bool:
+        return self._entity.gate.answers is not None
 
     def _is_late(self) -> bool:
         """Return whether the held entities would probably give up before the transaction is decided."""
@@ -197,7 +204,7 @@ class Participant:
         self._call.progress = "running"
         work = Work(self._entity, self._call)
         self._work = work
-        hop = work.run()
+        hop = work.run(stores_share=self._stores_share)
         self._entity.held_change = work.change
         if work.failure is not None:
             self._abort(Verdict(error=work.failure))
@@ -217,12 +224,12 @@ class Participant:
             try:
                 why_not = await features.require(feature)
             except JournalError as error:
-                verdict = _again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
+                verdict = again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
             else:
                 if why_not:
                     verdict = Verdict(error=Unavailable(entity.stream, why_not))
                 else:
-                    verdict = _again(entity.stream, f"the journal was being prepared for {feature}")
+                    verdict = again(entity.stream, f"the journal was being prepared for {feature}")
             self.continue_with(self._abort, verdict)
 
         entity.hold(self._call)
@@ -246,7 +253,7 @@ class Participant:
             entity.services.writers[intent.shard].submit(intent, landed)
         except (JournalError, Overloaded) as error:
             self._holds.remove(entity)
-            self._abort(_again(entity.stream, str(error)))
+            self._abort(again(entity.stream, str(error)))
 
     def _intent_landed(
         self, hop: Hop, draft: Append | None, intent: Append, result: AppendResult | JournalError
@@ -262,7 +269,7 @@ class Participant:
         elif not isinstance(result, JournalUnavailable):
             # A new epoch removes the intent if it is stored, and shows whether this node still owns the shard.
             entity.shard.raise_epoch(intent.epoch)
-        self.continue_with(self._abort, _again(entity.stream, f"the journal has not stored its intent: {result}"))
+        self.continue_with(self._abort, again(entity.stream, f"the journal has not stored its intent: {result}"))
 
     def _forward(self, hop: Hop, draft: Append | None) -> None:
         entity = self._entity
@@ -280,9 +287,8 @@ class Participant:
                 take_back_s = call.deadline - (1 - _TAKEN_BACK_AT) * (left_s + EXPIRY_MARGIN_S)
                 # This is minus the transaction's age at which the hop is taken back; see ``Hop.hold_s``.
                 hop = replace(hop, hold_s=call.begun_s - take_back_s)
-        handler = NEXT if call.handler.kind.writes else READ
         pid = pid_of(hop.stops[0].stream)
-        onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
+        onward: Call[Verdict] = Call(NOWHERE, pid, self._onward_handler, (hop,), call.key, within_s, call.trace)
         onward.command_id = call.command_id
         onward.fence = call.fence
         self._promised = draft
@@ -380,7 +386,7 @@ class Participant:
             has_timed_out = type(error) is Unavailable and entity.services.loop.time() > deadline - _PER_HOP_S
             self._abort(Verdict(error=error, try_again=has_timed_out))
             return
-        verdict = _again(error.target, f"it did not answer the transaction in time ({error.why})")
+        verdict = again(error.target, f"it did not answer the transaction in time ({error.why})")
         self._resolve_doubt(verdict, error.target, error.why)
 
     def _resolve_doubt(self, verdict: Verdict, waits_for: str, why: str) -> None:
@@ -388,10 +394,7 @@ class Participant:
         entity = self._entity
         draft = self._promised
         if draft is not None:
-            entity.services.counters.transaction_doubts += 1
-            if self._call.command_id not in self._holds.doubted:
-                self._holds.doubted.append(self._call.command_id)
-                _log.warning("transaction.in_doubt", entity=entity.stream, waits_for=waits_for, why=why)
+            self._note_doubt(waits_for, why)
             entity.shard.raise_epoch(draft.epoch)
             if not entity.shard.lease_is_valid():
                 # If the promise turns out to be committed, this activation ends before the lease is valid again.
@@ -399,10 +402,22 @@ class Participant:
                 return
         self._abort(verdict)
 
+    def _note_doubt(self, waits_for: str, why: str) -> None:
+        self._entity.services.counters.transaction_doubts += 1
+        if self._call.command_id not in self._holds.doubted:
+            self._holds.doubted.append(self._call.command_id)
+            _log.warning("transaction.in_doubt", entity=self._entity.stream, waits_for=waits_for, why=why)
+
     def _conclude(self, verdict: Verdict) -> None:
         entity = self._entity
         draft = self._promised
         record = verdict.record
+        if isinstance(verdict.error, OutcomeUnknown):
+            # A ``Reader`` could not tell whether the transaction has committed.
+            doubt = verdict.error
+            why = f"it did not answer the transaction in time ({doubt.why})"
+            self._resolve_doubt(replace(again(doubt.target, why), levels=verdict.levels), doubt.target, doubt.why)
+            return
         if record is not None and verdict.is_partial and record.id == self._call.command_id:
             # The record cannot complete the draft. If this attempt is the committed one, its promise can.
             self._resolve_doubt(verdict, self._hop.stops[1].stream, "the verdict was recalled from a stored key")
@@ -495,13 +510,8 @@ class Participant:
         return replace(verdict, levels=verdict.levels | self._levels)
 
 
-def _again(stream: str, why: str) -> Verdict:
-    """Return the verdict that makes the coordinator run a transaction again. ``why`` is for the last attempt."""
-    return Verdict(error=Unavailable(stream, why), try_again=True)
-
-
 def _outdated(stream: str, shards: Sequence[int]) -> Verdict:
-    return replace(_again(stream, "another entity of the transaction has moved meanwhile"), outdated=tuple(shards))
+    return replace(again(stream, "another entity of the transaction has moved meanwhile"), outdated=tuple(shards))
 
 
 def _record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
@@ -511,33 +521,3 @@ def _record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
         shares = tuple(replace(each, events=0) for each in shares)
         calls = [replace(each, reply=b"") for each in calls]
     return TransactionRecord(id, shares, tuple(calls), hop.rejected, hop.rejection, layout)
-
-
-def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
-    """Handle a hop that is not a repetition. Return False if later calls must wait."""
-    if not call.args[0].stops[0].requests:
-        _answer_empty_query(entity, call)
-        return not entity.ended
-    participant = Participant(entity, call)
-    participant.guard(participant.start)
-    return entity.held is None and not entity.ended
-
-
-def _answer_empty_query(entity: Entity, call: Call[Verdict]) -> None:
-    """Reply with the entity's version. A large transaction makes up to two such queries for each of its entities."""
-    shares = (Share(entity.stream, entity.sequence, 0),)
-    record = TransactionRecord(call.command_id, shares, (), None, b"", Layout.FULL)
-    verdict = Verdict(record, encode_record(record))
-    entity.gate.answer_from_memory(call, verdict, None, entity.sequence, len(verdict.encoded))
-
-
-FIRST: Final = Handler(FIRST_HOP, HOP_SIGNATURE, "<transaction>", _take_part, recall=stored_verdict, is_gathered=True)
-NEXT: Final = Handler(NEXT_HOP, HOP_SIGNATURE, "<transaction, continued>", _take_part, recall=stored_verdict)
-READ: Final = Handler(READING_HOP, HOP_SIGNATURE, "<snapshot>", _take_part)
-HOPS: Final = {handler.name: handler for handler in (FIRST, NEXT, READ)}
-"""The built-in handlers of hops, which every entity has."""
-
-
-def empty_query(stream: str, within_s: float) -> Call[Verdict]:
-    """Return a call that only activates an entity and waits for its appends. Its verdict has the entity's version."""
-    return Call(NOWHERE, pid_of(stream), READ, (Hop((Stop(0, stream, ()),)),), None, within_s)

@@ -56,9 +56,12 @@ def encode_draft(draft: Append) -> bytes:
 
 
 def committed(promises: Sequence[Promise], record: TransactionRecord, stamp: int) -> tuple[Promise, ...]:
-    """Add a transaction's result to the promises of a hop. They are in the order of the shares, and hold drafts."""
-    result: list[Promise] = []
-    for index, promise in enumerate(promises):
+    """Add a transaction's result to the promises of a hop. They hold drafts, in the order of the shares.
+
+    A guard has no draft and no share, and stays as it is.
+    """
+    result = [each for each in promises if not each.body]
+    for index, promise in enumerate([each for each in promises if each.body]):
         body = _Body(msgspec.Raw(promise.body), encode_record(record_for(record, index)), stamp)
         result.append(replace(promise, body=_encode(body)))
     return tuple(result)

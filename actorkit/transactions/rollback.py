@@ -27,7 +27,7 @@ class Rollback:
         self.log: UndoLog | None = None
         self._newer_fields = entity.newer_fields
         self._stored_at = entity.stored_at
-        if entity.entity_type.keeps_state:
+        if handlers and entity.entity_type.keeps_state:
             self._copy = entity.entity_type.state_encoding.encode(entity.state)
         elif handlers:
             policy = entity.services.undo
@@ -46,8 +46,7 @@ class Rollback:
         entity = self._entity
         if entity.sequence == self.version and not has_failed:
             return True
-        if entity.entity_type.keeps_state:
-            assert self._copy is not None
+        if entity.entity_type.keeps_state and self._copy is not None:
             entity.state = entity.entity_type.state_encoding.decode(self._copy)
             entity.newer_fields = self._newer_fields
             entity.stored_at = self._stored_at

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+import msgspec
 import structlog
 from msgspec.structs import replace
 
@@ -19,8 +20,9 @@ from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.kept_state import Change
-from actorkit.persistence.records import encode_rejection, metadata_of
+from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
 from actorkit.transactions.api import SIZE_MAX_BYTES
+from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of
 from actorkit.transactions.hops import Hop, Request
 from actorkit.transactions.promises import encode_draft
 from actorkit.transactions.records import CallRecord, Share
@@ -30,6 +32,7 @@ _log = structlog.get_logger("actorkit.persistence")
 
 _STAMP_BYTES: Final = 8
 """The metadata of a draft grows by this much when it gets its stamp."""
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Work:
@@ -58,7 +61,9 @@ class Work:
         self._hop = hop
         handlers: list[str] = []
         if call.handler.kind.writes:
-            handlers = [each.handler for each in hop.stops[0].requests]
+            requests = [each for each in hop.stops[0].requests if each.handler != RESULT]
+            if requests and requests[-1].index >= 0:
+                handlers = [each.handler for each in requests]
         self._rollback = Rollback(entity, handlers)
         self.decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
         self.decision.undo = self._rollback.log
@@ -75,6 +80,11 @@ class Work:
         """Why the results cannot be stored or sent on. This aborts the transaction at once."""
         self._failed: tuple[int, CallError] | None = None
         """The index and the error of a call that has failed. An earlier call's rejection may still take precedence."""
+
+    @property
+    def has_failed(self) -> bool:
+        """True if one of this entity's calls has ended with another error than a rejection."""
+        return self._failed is not None
 
     def missing_feature(self) -> Feature | None:
         """Return a feature of the journal that the append needs, such as deletion, if that is not on yet."""
@@ -99,8 +109,11 @@ class Work:
             self._report(error, next(each.handler for each in self._hop.stops[0].requests if each.index == index))
         return error
 
-    def run(self) -> Hop:
-        """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it."""
+    def run(self, *, stores_share: bool = True) -> Hop:
+        """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it.
+
+        ``stores_share`` is false for a ``Reader``, which a stored transaction does not name.
+        """
         entity = self._entity
         decision = self.decision
         hop = self._hop
@@ -112,26 +125,35 @@ class Work:
             # The calls behave as if they ran in the caller's order, so an error hides only the calls after it.
             if hop.rejected is None or request.index < hop.rejected:
                 version = entity.sequence
-                error = self._run_handler(request)
+                error = self._run_request(request)
                 if entity.sequence > version and request.handler not in self._emitters:
                     self._emitters.append(request.handler)
                 if isinstance(error, Rejected):
                     is_remembered = bool(hop.digest) and error.remembered
-                    rejection = encode_rejection(b"", error)
+                    if request.handler == RESULT:
+                        # This node may lack the rejection's class.
+                        rejection = request.arguments[1:]
+                    else:
+                        rejection = encode_rejection(b"", error)
                     hop = replace(hop, rejected=request.index, rejection=rejection, is_remembered=is_remembered)
                 elif error is not None:
                     self._failed = request.index, error
                     hop = replace(hop, rejected=request.index, rejection=b"", is_remembered=False)
                 else:
                     reply = decision.encoded
-            calls += ((request.index, CallRecord(len(hop.shares), request.handler, reply, request.digest)),)
-            size_bytes += len(reply)
+            if request.index >= 0:
+                calls += ((request.index, CallRecord(len(hop.shares), request.handler, reply, request.digest)),)
+                size_bytes += len(reply)
         stops = hop.stops[1:]
         promises = hop.promises
+        has_only_guard = self._call.handler.kind.writes and not stores_share
         if hop.rejected is not None and not hop.digest:
-            # Nothing will be stored. Only an earlier call's rejection can still change the result.
-            stops = tuple(each for each in stops if each.requests[0].index < hop.rejected)
+            # Nothing will be stored. Only an earlier call's rejection, or an earlier attempt, can change the result.
+            if not has_only_guard or self._call.attempt == 1:
+                stops = tuple(each for each in stops if each.requests[0].index < hop.rejected)
             promises = ()
+        elif has_only_guard:
+            promises = (*promises, Promise(entity.shard.number, entity.shard.epoch, entity.stream, b""))
         elif self._call.handler.kind.writes:
             body = self._make_draft(is_rejected=hop.rejected is not None)
             size_bytes += len(body)
@@ -147,7 +169,9 @@ class Work:
         self.change = Change(self.version, decision.events, decision.undo, has_failed)
         if self._has_run_unlogged():
             entity.unlogged_at = self.version
-        shares = (*hop.shares, Share(entity.stream, self.version, entity.sequence - self.version))
+        shares = hop.shares
+        if not has_only_guard:
+            shares = (*shares, Share(entity.stream, self.version, entity.sequence - self.version))
         return replace(
             hop, stops=stops, size_bytes=size_bytes, held=stop.rank, shares=shares, calls=calls, promises=promises
         )
@@ -164,8 +188,27 @@ class Work:
         requests = self._hop.stops[0].requests
         return any(each.handler in entity.entity_type.code.obstacles for each in requests)
 
+    def _run_request(self, request: Request) -> CallError | None:
+        """Run one call, read or check. Return its error, or leave its serialized reply in the decision."""
+        decision = self.decision
+        if request.handler == RESULT:
+            if request.arguments.startswith(REJECTED):
+                return decode_outcome(request.arguments[1:]).rejection()
+            decision.encoded = _encode(request.arguments)
+            return None
+        error = self._run_handler(request)
+        if not request.expected or not (error is None or isinstance(error, Rejected)):
+            return error
+        outcome = outcome_of(decision.encoded, error)
+        decision.error = None
+        decision.encoded = b""
+        if request.expected == READ:
+            decision.encoded = _encode(outcome)
+        elif fingerprint(outcome) != request.expected:
+            return Stale(version=self.version)
+        return None
+
     def _run_handler(self, request: Request) -> CallError | None:
-        """Run one call. Return its error, or leave its serialized reply in the decision."""
         entity = self._entity
         decision = self.decision
         counters = entity.services.counters
@@ -206,7 +249,7 @@ class Work:
         handler = entity.entity_type.by_stored_name.get(request.handler)
         if handler is None or not handler.in_transactions:
             raise TypeError(f"{entity.pid.type} has no handler {request.handler!r} for transactions in its program")
-        if handler.kind.writes and not hop_call.handler.kind.writes:
+        if handler.kind.writes and (request.expected or not hop_call.handler.kind.writes):
             raise TypeError(f"{handler.signature.where} is a command in its program, and the caller expects a query")
         args = handler.signature.decode_sent(request.arguments, request.digest)
         key = hop_call.key if self._hop.digest else None

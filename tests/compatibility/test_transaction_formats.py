@@ -18,8 +18,8 @@ from actorkit._util.clock import SystemClock
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Append, Appended, Promise
 from actorkit.testing.contract.kit import OWNER, take_shards
+from actorkit.transactions.hop_handlers import HOPS
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Request, Stop, Verdict
-from actorkit.transactions.participant import HOPS
 from actorkit.transactions.promises import committed, encode_draft, promised
 from actorkit.transactions.records import (
     CallRecord,

@@ -171,7 +171,7 @@ class Plan:
         for promise in append.promises:
             if promise.intent:
                 self.notes.append((n, note_of_promise(append, promise)))
-            else:
+            elif promise.body:
                 row = promise.shard, promise.stream.encode()
                 self._promised[row] = promise.body
                 self._bases[row] = append.shard, version_of(promise)

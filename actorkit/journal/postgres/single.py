@@ -78,6 +78,7 @@ class SingleStore(ComposedStore):
             gapless_positions=True,
             multi_stream_atomic=True,
             payload_max_bytes=settings.payload_max_bytes,
+            checks_guards=True,
         )
         self.shards = 0
         self.secret = b""

@@ -72,7 +72,8 @@ class PromiseChanges:
         if append.fulfils:
             self._bodies[append.shard, append.stream] = None
         for promise in append.promises:
-            self._bodies[promise.shard, promise.stream] = promise.body
+            if promise.body:
+                self._bodies[promise.shard, promise.stream] = promise.body
 
     def store(self, *, or_roll_back: bool) -> int:
         """Write the changes. Return an estimate of the pages that this writes."""

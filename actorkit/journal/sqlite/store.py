@@ -80,6 +80,7 @@ class SqliteJournal(ComposedStore):
             gapless_positions=True,
             multi_stream_atomic=True,
             payload_max_bytes=settings.payload_max_bytes,
+            checks_guards=True,
         )
         self.shards = 0
         self.generation = 0

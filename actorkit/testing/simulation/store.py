@@ -544,6 +544,7 @@ class StoreConnection(ForwardingStore):
             gapless_positions=True,
             multi_stream_atomic=True,
             payload_max_bytes=self._store.settings.payload_max_bytes,
+            checks_guards=True,
         )
 
     @property

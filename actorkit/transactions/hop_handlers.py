@@ -1,0 +1,48 @@
+"""The built-in handlers of hops, which every entity has. They give each hop to a ``Participant`` or a ``Reader``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.persistence.calls import NOWHERE, Call, Handler
+from actorkit.persistence.entity import Entity
+from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
+from actorkit.transactions.holds import Holds
+from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Stop, Verdict, pid_of, stored_verdict
+from actorkit.transactions.participant import Participant
+from actorkit.transactions.reader import Reader
+from actorkit.transactions.records import Layout, Share, TransactionRecord, encode_record
+
+
+def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
+    """Handle a hop that is not a repetition. Return False if later calls must wait."""
+    if not call.args[0].stops[0].requests:
+        _answer_empty_query(entity, call)
+        return not entity.ended
+    onward_handler = NEXT if call.handler.kind.writes else READ
+    participant: Participant
+    if entity.services.provided(Holds).may_share(call):
+        participant = Reader(entity, call, onward_handler)
+    else:
+        participant = Participant(entity, call, onward_handler)
+    participant.guard(participant.start)
+    return entity.held is None and not entity.ended
+
+
+def _answer_empty_query(entity: Entity, call: Call[Verdict]) -> None:
+    """Reply with the entity's version. A large transaction makes up to two such queries for each of its entities."""
+    shares = (Share(entity.stream, entity.sequence, 0),)
+    record = TransactionRecord(call.command_id, shares, (), None, b"", Layout.FULL)
+    verdict = Verdict(record, encode_record(record))
+    entity.gate.answer_from_memory(call, verdict, None, entity.sequence, len(verdict.encoded))
+
+
+FIRST: Final = Handler(FIRST_HOP, HOP_SIGNATURE, "<transaction>", _take_part, recall=stored_verdict, is_gathered=True)
+NEXT: Final = Handler(NEXT_HOP, HOP_SIGNATURE, "<transaction, continued>", _take_part, recall=stored_verdict)
+READ: Final = Handler(READING_HOP, HOP_SIGNATURE, "<snapshot>", _take_part)
+HOPS: Final = {handler.name: handler for handler in (FIRST, NEXT, READ)}
+
+
+def empty_query(stream: str, within_s: float) -> Call[Verdict]:
+    """Return a call that only activates an entity and waits for its appends. Its verdict has the entity's version."""
+    return Call(NOWHERE, pid_of(stream), READ, (Hop((Stop(0, stream, ()),)),), None, within_s)

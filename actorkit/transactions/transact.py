@@ -1,0 +1,239 @@
+"""``transact`` runs a function that reads entities and adds calls, as one optimistic transaction.
+
+The function's reads hold nothing. When it has returned, one ordinary transaction runs the same queries again as checks
+(``checks.py``), and then the added calls. If a check is stale, that transaction has no effect, and the function runs
+again. Otherwise it is as if the function had run at the moment of the commit.
+
+Until then the reads need not fit together: the function may see one account before a transfer, and the other after it.
+So its errors are checked in the same way before the caller gets them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+from actorkit._util.backoff import backoff_s
+from actorkit.cluster.member import Member
+from actorkit.errors import CallError, DeclarationError, Unavailable
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call, Handler
+from actorkit.persistence.commands import Method
+from actorkit.persistence.failures import checked_rejection, unreadable_reply
+from actorkit.persistence.kinds import CHECKED_SNAPSHOT, CHECKED_TRANSACTION
+from actorkit.persistence.records import decode_outcome
+from actorkit.persistence.services import EntityServices
+from actorkit.remoting.handshake import Since
+from actorkit.transactions.anchors import Anchor, NotStored
+from actorkit.transactions.api import TRANSACTION_TYPE, Item, check_size
+from actorkit.transactions.checks import RESULT, Stale
+from actorkit.transactions.function_run import FunctionRun, Read, Reply, Transaction
+from actorkit.transactions.hops import HOP_SIGNATURE, pid_of
+from actorkit.transactions.records import TransactionRecord
+from actorkit.write_tokens import current_block
+
+_BACKOFF_FIRST_S: Final = 0.004
+_BACKOFF_MAX_S: Final = 0.1
+_RUN_MIN_S: Final = 0.1
+"""Another run needs this much time. If the deadline cut its commit short, the outcome would be unknown."""
+_UNEXPLAINED_MAX: Final = 5
+"""A query whose outcome has changed this often while its entity has not, will never match."""
+
+# The calls are never sent whole, so the signature has no use.
+_WRITING: Final = Handler(CHECKED_TRANSACTION, HOP_SIGNATURE, "transact", None)
+_READING: Final = Handler(CHECKED_SNAPSHOT, HOP_SIGNATURE, "transact", None)
+
+
+class Node(Protocol):
+    """The members of ``Region`` that ``transact`` uses."""
+
+    services: EntityServices
+
+    def begin(self, call: Call[Any]) -> asyncio.Future[Any]: ...
+
+    def handler(self, entity_type: str, name: str) -> Handler: ...
+
+
+class Transact:
+    """One call of ``transact``, with all runs of its function."""
+
+    def __init__(
+        self,
+        node: Node,
+        get: Callable[[Any, str], Any],
+        function: Callable[..., Awaitable[Any]],
+        args: tuple[Any, ...],
+        *,
+        idempotency_key: str | None,
+        anchor: object,
+        deadline_s: float | None,
+    ) -> None:
+        if not callable(function):
+            raise TypeError("Pass the function and its arguments, as in transact(checkout, id). Do not call it.")
+        self._node = node
+        self._get = get
+        self._function = function
+        self._args = args
+        self._name = f"The transaction {getattr(function, '__name__', type(function).__name__)}"
+        # The options of a method are checked by the same rules.
+        method: Method[..., Any] = Method(node, PersistenceId(TRANSACTION_TYPE, ""), _WRITING, None, None)
+        method.options(idempotency_key=idempotency_key, deadline_s=deadline_s)
+        self._anchor: Anchor | None = None
+        if idempotency_key is not None:
+            self._anchor = Anchor(anchor, idempotency_key, function, args)
+        self._loop = node.services.loop
+        self._deadline = self._loop.time() + (deadline_s or node.services.settings.deadline_default_s)
+        self._unexplained = Counter[str]()
+
+    async def run(self, members: Sequence[Member]) -> Any:
+        """Run the function until its reads hold at the commit. ``members`` are those of the cluster."""
+        older = sorted(each.node.name for each in members if each.owns and each.protocol < Since.CHECKED_READS)
+        if older:
+            why = f"these nodes run actorkit 0.5.0 or older, which cannot check its reads: {', '.join(older[:5])}"
+            raise Unavailable(self._name, f"{why}. Upgrade them first")
+        conflicts = 0
+        while True:
+            run = FunctionRun(self._get, self._node, self._send)
+            result, raised = await self._run_function(run)
+            reads = run.reads
+            try:
+                return await self._commit(run, reads, result, raised)
+            except Stale as stale:
+                if stale.call_index is None:
+                    raise
+                read = reads[stale.call_index]
+                version = stale.details["version"]
+            conflicts += 1
+            await self._back_off(conflicts, read, version)
+
+    async def _run_function(self, run: FunctionRun) -> tuple[Any, Exception | None]:
+        """Return the function's result, or its error."""
+        result = None
+        raised: Exception | None = None
+        timeout = asyncio.timeout_at(self._deadline)
+        try:
+            async with timeout:
+                result = await self._function(Transaction(run), *self._args)
+        except Exception as error:  # noqa: BLE001 - it may come from reads that never held together
+            raised = error
+        finally:
+            dropped = run.end()
+        if timeout.expired():
+            raise Unavailable(self._name, "its deadline has passed before its function returned") from raised
+        for first in (run.failure, raised, dropped):
+            if first is not None:
+                return None, first
+        return result, None
+
+    async def _commit(self, run: FunctionRun, reads: list[Read], result: Any, raised: Exception | None) -> Any:
+        """Check the reads, and run the added calls. Raises ``Stale`` if the function must run again."""
+        checks = [each.check for each in reads]
+        calls: list[Item] = []
+        try:
+            calls = self._calls_after(run, result, raised)
+            check_size([*checks, *calls])
+        except (TypeError, ValueError, OverflowError) as error:
+            # The outcome cannot be stored, which may be due to stale reads too.
+            error.__context__ = error.__context__ or raised
+            raised = error
+            calls = self._calls_after(run, None, raised)
+        if calls or len(checks) > 1:
+            try:
+                record = await self._send([*checks, *calls], self._anchor)
+            except NotStored:
+                assert raised is not None
+            else:
+                if calls:
+                    return self._result_in(record, run, result)
+        if raised is not None:
+            raise raised
+        return result
+
+    def _calls_after(self, run: FunctionRun, result: Any, raised: Exception | None) -> list[Item]:
+        anchor = self._anchor
+        if raised is not None:
+            return [] if anchor is None else [anchor.for_error(raised)]
+        indexes = run.indexes_in(result) if isinstance(result, Reply) else None
+        if anchor is None:
+            return run.added
+        if indexes is None:
+            return [*run.added, anchor.for_result(result)]
+        return [*run.added, anchor.for_replies(indexes)]
+
+    async def _send(self, items: Sequence[Item], anchor: Anchor | None = None) -> TransactionRecord:
+        # Rounded, so that many calls share a bucket of deadlines.
+        left_s = round(self._deadline - self._loop.time(), 2)
+        if left_s <= 0:
+            raise Unavailable(self._name, "its deadline has passed")
+        handler = _WRITING if any(each.handler.kind.writes for each in items) else _READING
+        key = None if anchor is None else anchor.key
+        pid = PersistenceId(TRANSACTION_TYPE, str(items[0].pid))
+        return await Call[TransactionRecord](self._node, pid, handler, tuple(items), key, left_s)
+
+    def _result_in(self, record: TransactionRecord, run: FunctionRun, result: Any) -> Any:
+        """Return the result, or raise the stored rejection. With a key, the record may be that of another attempt."""
+        if self._anchor is not None:
+            _cover(record)
+        if record.rejected is not None:
+            raise self._rejection_in(record, record.rejected)
+        try:
+            if self._anchor is not None:
+                return self._anchor.result_in(record, partial(self._replies, record))
+            if isinstance(result, Reply):
+                return self._replies(record, run.indexes_in(result))
+        except Exception as error:  # classes of the user's check their values, and may raise anything
+            raise unreadable_reply(self._name, "its function", error, writes=True) from error
+        return result
+
+    def _rejection_in(self, record: TransactionRecord, index: int) -> CallError:
+        error = checked_rejection(decode_outcome(record.rejection), self._name)
+        assert error is not None
+        call = record.calls[index]
+        if call.handler != RESULT:
+            error.call_index = index
+            error.add_note(f"From call {index} of the transaction: {record.shares[call.share].stream}.{call.handler}")
+        return error
+
+    def _replies(self, record: TransactionRecord, indexes: int | list[int]) -> Any:
+        if isinstance(indexes, list):
+            return tuple([self._replies(record, index) for index in indexes])
+        call = record.calls[indexes]
+        handler = self._node.handler(pid_of(record.shares[call.share].stream).type, call.handler)
+        return handler.signature.reply.decode(call.reply)
+
+    async def _back_off(self, conflicts: int, stale: Read, version: int) -> None:
+        """Pause after a conflict, at which the entity had this version. Raise if another run has no chance."""
+        query = f"{stale.check.pid}.{stale.check.handler.name}"
+        if version == stale.version:
+            self._unexplained[query] += 1
+        if self._unexplained[query] >= _UNEXPLAINED_MAX:
+            raise DeclarationError(
+                f"{self._name} can never commit: its query {query} keeps giving another reply, although its entity has "
+                "not changed. Leave the time and random values out of that reply, or pass them in as arguments."
+            )
+        chance = int(self._node.services.new_id()[:4], 16) / 0x10000
+        pause_s = chance * backoff_s(conflicts, _BACKOFF_FIRST_S, _BACKOFF_MAX_S)
+        if self._loop.time() + pause_s + _RUN_MIN_S >= self._deadline:
+            raise Unavailable(
+                self._name,
+                f"a reply that it had read changed before each of its {conflicts} commits, last that of {query}. If "
+                "many callers change that entity, let one of its commands decide instead of reading it. If the reply "
+                "has the time or a random value, leave that out",
+            )
+        await asyncio.sleep(pause_s)
+
+
+def _cover(record: TransactionRecord) -> None:
+    """Add the entities of a transaction to the caller's write token. A retry may have named other ones."""
+    block = current_block.get()
+    if block is None:
+        return
+    pids = [pid_of(share.stream) for share in record.shares if share.events]
+    for writes in block.records():
+        writes.note_undated(pids)
+        for pid in pids:
+            if pid not in writes.confirmed:
+                writes.add(pid, in_doubt=True)
