@@ -969,10 +969,12 @@ class ActorSystem:
             return ask(self.region, message)
 
 
-@dependency
-async def step_system() -> ActorSystem:
-    """The dependency that gives a step the system that runs it: `system: ActorSystem = inject(step_system)`."""
+async def _system_in_slot() -> ActorSystem:
     raise ConfigurationError(
         "This step runs in a worker's slot process, which has no ActorSystem. Make its calls through a Client, or run "
         "the step on the nodes, without a pool."
     )
+
+
+step_system: Final = dependency(_system_in_slot)
+"""The dependency that gives a step the system that runs it: `system: ActorSystem = inject(step_system)`."""

@@ -21,7 +21,7 @@ from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
-from actorkit.persistence.commands import Addressed, EntityReference, addressed, referred_by
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharded.actor import ShardedActor
@@ -219,7 +219,7 @@ class Client:
             system = self._target.system
             reference: object = anchor
             if isinstance(reference, EntityReference):
-                pid, _ = referred_by(reference)
+                pid, _ = reference.__referent__()
                 self._target.register(pid)
             return await system.transact(
                 function, *args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s

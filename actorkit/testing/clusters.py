@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, TypeVar, TypeVarTuple, cast, overload
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from actorkit.testing.checkers import (
     read_contents,
     render,
 )
+from actorkit.testing.recorded_transact import RecordedTransact
 from actorkit.testing.releases import Release
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.disk import without_waiting
@@ -43,6 +44,7 @@ from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.transactions.api import ATOMICALLY_METHOD
+from actorkit.transactions.function_run import Reply, Transaction
 from actorkit.workflow.attempt.dependencies import Override
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
@@ -53,6 +55,7 @@ from actorkit.workflow.storage.entity import RunEntity
 A = TypeVar("A", bound=PersistentActor[Any, Any] | ShardedActor)
 R = TypeVar("R")
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 _POLL_S = 0.05
 _SURELY_WITHIN_S = 60.0
@@ -155,6 +158,37 @@ class SimulatedCluster:
         return self._test.get(cls, id)
 
     atomically = ATOMICALLY_METHOD
+
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T:
+        """Runs `ActorSystem.transact` on the nodes in turn, and records its reads and calls for `check`.
+
+        Args:
+            function: An async function whose first parameter is a `Transaction`.
+            *args: Its other arguments.
+            idempotency_key: Makes a retry return the first result or rejection.
+            anchor: With a key, the entity that stores the result, as a reference from `get`.
+            deadline_s: Seconds for all runs together.
+        """
+
+        async def work(system: ActorSystem) -> Any:
+            recorded = RecordedTransact(system, self.recorder, self._test.name, self._now_us)
+            return await recorded.run(
+                function, args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
+            )
+
+        names = [node.name for node in self.world.nodes if node.up]
+        if not names:
+            raise Unavailable("the cluster", "no node is up")
+        self._turn += 1
+        return cast("T", await self.on(names[self._turn % len(names)], work))
 
     def client(self, name: str) -> SimulatedClient:
         """Returns another client with this `name` and its own connections."""
@@ -347,6 +381,7 @@ class SimulatedCluster:
         __tracebackhide__ = True
         operations = self.history.operations
         joined = {entity for each in operations if each.is_transaction for entity in each.entities}
+        joined |= {query.entity for each in operations for query in each.queries}
         together = [each for each in operations if each.entities[0] in joined]
         verdicts = check_linearizable(operations, model, only=lambda each: each.entities[0] not in joined)
         violations = []

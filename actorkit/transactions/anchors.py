@@ -18,7 +18,7 @@ import msgspec
 
 from actorkit.errors import DeclarationError, Rejected
 from actorkit.persistence.calls import Handler
-from actorkit.persistence.commands import EntityReference, referred_by
+from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature, hints_of
 from actorkit.transactions.api import Item
@@ -43,7 +43,7 @@ class Anchor:
                 "transact(...) needs an anchor with its idempotency key: the entity that stores the result, as in "
                 "anchor=system.get(Order, id). A retry must name the same one."
             )
-        self._pid, handlers = referred_by(anchor)
+        self._pid, handlers = anchor.__referent__()
         if not any(each.in_transactions and not each.kind.is_sharded for each in handlers.values()):
             raise TypeError(f"The anchor {self._pid} cannot take part in transactions. Use an entity of your own.")
         self._handler = _handler_of(function)

@@ -17,9 +17,9 @@ from actorkit.errors import Rejected
 from actorkit.persistence.records import encode_rejection
 
 READ: Final = b"?"
-"""The value of ``Request.expected`` that asks for the query's outcome."""
+"""The value of ``Item.expected`` that asks for the query's outcome."""
 UNMATCHED: Final = b"!"
-"""The value of ``Request.expected`` for a read that has failed. Its check fails again, or else is stale."""
+"""The value of ``Item.expected`` for a read that has failed. Its check fails again, or else is stale."""
 RESULT: Final = "<result>"
 """The handler of the result. Its arguments are an outcome, which it returns as it is, or raises if it is rejected."""
 

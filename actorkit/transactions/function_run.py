@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from actorkit.errors import CallError, HandlerFailed
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, CallTarget
-from actorkit.persistence.commands import EntityReference, Method, referred_by
+from actorkit.persistence.commands import EntityReference, Method
 from actorkit.persistence.failures import checked_rejection, unreadable_reply
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.api import CALLS_MAX, Item, Of, check_size, item_of
@@ -125,7 +125,7 @@ class FunctionRun:
         reference = self._get(cls, id)
         if not isinstance(reference, EntityReference):
             raise TypeError("tx.get(...) takes an entity class. To start a workflow, let a command send it a message.")
-        return _Reference(self, *referred_by(reference))
+        return _Reference(self, *reference.__referent__())
 
     def add(self, call: Of[Any]) -> None:
         item = self._item_of(call)

@@ -36,7 +36,7 @@ Rank: TypeAlias = tuple[int, str]
 pid_of: Final = lru_cache(4096)(PersistenceId.parse)
 
 
-class Request(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One call of a transaction, as it is sent to its entity."""
 
     index: int
@@ -44,8 +44,6 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defau
     handler: str
     arguments: bytes
     digest: bytes
-    expected: bytes = b""
-    """For a check, the fingerprint that the query's outcome must have; see ``checks.py``."""
 
 
 class Stop(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -90,13 +88,24 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """True if that rejection is to be stored with the caller's idempotency key."""
     hold_s: float = HOLD_S
     """If negative, the caller's deadline is near: a hop that has not run fails when the transaction is that old."""
-    is_checked: bool = False
-    """True for a transaction of ``transact``, which may have checks and guards."""
 
     @property
     def reserve_s(self) -> float:
         """The time that a hop with promises must have left in order to run. Its commit and its verdict need it."""
         return max(self.hold_s, HOLD_MIN_S) / 2
+
+    def expected_of(self, request: Request) -> bytes:
+        return b""
+
+
+class CheckedHop(Hop, frozen=True, array_like=True, gc=False):
+    """A hop of ``transact``. It may have checks and guards."""
+
+    expected: dict[int, bytes] = {}
+    """For each read and check, by its index: ``READ``, or the fingerprint that its outcome must have."""
+
+    def expected_of(self, request: Request) -> bytes:
+        return self.expected.get(request.index, b"")
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -149,7 +158,7 @@ class _SentVerdict(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_hop: Final = msgspec.msgpack.Decoder(Hop | dict[str, Hop]).decode
+_decode_hop: Final = msgspec.msgpack.Decoder(Hop | dict[str, CheckedHop]).decode
 _decode_sent: Final = msgspec.msgpack.Decoder(_SentVerdict).decode
 
 
@@ -182,7 +191,7 @@ class _HopSignature(Signature):
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         hop: Hop = bound[0]
-        if hop.is_checked:
+        if isinstance(hop, CheckedHop):
             # Release 0.5.0 cannot decode a map. So it refuses the hop, whose checks it would ignore.
             return _encode({"checked": hop})
         return _encode(hop)

@@ -82,8 +82,10 @@ class Transact:
         method: Method[..., Any] = Method(node, PersistenceId(TRANSACTION_TYPE, ""), _WRITING, None, None)
         method.options(idempotency_key=idempotency_key, deadline_s=deadline_s)
         self._anchor: Anchor | None = None
+        self._key: str | None = None
         if idempotency_key is not None:
             self._anchor = Anchor(anchor, idempotency_key, function, args)
+            self._key = self._anchor.key
         self._loop = node.services.loop
         self._deadline = self._loop.time() + (deadline_s or node.services.settings.deadline_default_s)
         self._unexplained = Counter[str]()
@@ -142,7 +144,7 @@ class Transact:
             calls = self._calls_after(run, None, raised)
         if calls or len(checks) > 1:
             try:
-                record = await self._send([*checks, *calls], self._anchor)
+                record = await self._send([*checks, *calls], self._key)
             except NotStored:
                 assert raised is not None
             else:
@@ -155,21 +157,26 @@ class Transact:
     def _calls_after(self, run: FunctionRun, result: Any, raised: Exception | None) -> list[Item]:
         anchor = self._anchor
         if raised is not None:
-            return [] if anchor is None else [anchor.for_error(raised)]
-        indexes = run.indexes_in(result) if isinstance(result, Reply) else None
-        if anchor is None:
-            return run.added
-        if indexes is None:
-            return [*run.added, anchor.for_result(result)]
-        return [*run.added, anchor.for_replies(indexes)]
+            if anchor is None:
+                return []
+            return [anchor.for_error(raised)]
+        calls = list(run.added)
+        if isinstance(result, Reply):
+            indexes = run.indexes_in(result)
+            if anchor is not None:
+                calls.append(anchor.for_replies(indexes))
+        elif anchor is not None:
+            calls.append(anchor.for_result(result))
+        return calls
 
-    async def _send(self, items: Sequence[Item], anchor: Anchor | None = None) -> TransactionRecord:
+    async def _send(self, items: Sequence[Item], key: str | None = None) -> TransactionRecord:
         # Rounded, so that many calls share a bucket of deadlines.
         left_s = round(self._deadline - self._loop.time(), 2)
         if left_s <= 0:
             raise Unavailable(self._name, "its deadline has passed")
-        handler = _WRITING if any(each.handler.kind.writes for each in items) else _READING
-        key = None if anchor is None else anchor.key
+        handler = _READING
+        if any(each.handler.kind.writes for each in items):
+            handler = _WRITING
         pid = PersistenceId(TRANSACTION_TYPE, str(items[0].pid))
         return await Call[TransactionRecord](self._node, pid, handler, tuple(items), key, left_s)
 

@@ -197,14 +197,15 @@ class Work:
             decision.encoded = _encode(request.arguments)
             return None
         error = self._run_handler(request)
-        if not request.expected or not (error is None or isinstance(error, Rejected)):
+        expected = self._hop.expected_of(request)
+        if not expected or not (error is None or isinstance(error, Rejected)):
             return error
         outcome = outcome_of(decision.encoded, error)
         decision.error = None
         decision.encoded = b""
-        if request.expected == READ:
+        if expected == READ:
             decision.encoded = _encode(outcome)
-        elif fingerprint(outcome) != request.expected:
+        elif fingerprint(outcome) != expected:
             return Stale(version=self.version)
         return None
 
@@ -249,7 +250,7 @@ class Work:
         handler = entity.entity_type.by_stored_name.get(request.handler)
         if handler is None or not handler.in_transactions:
             raise TypeError(f"{entity.pid.type} has no handler {request.handler!r} for transactions in its program")
-        if handler.kind.writes and (request.expected or not hop_call.handler.kind.writes):
+        if handler.kind.writes and (self._hop.expected_of(request) or not hop_call.handler.kind.writes):
             raise TypeError(f"{handler.signature.where} is a command in its program, and the caller expects a query")
         args = handler.signature.decode_sent(request.arguments, request.digest)
         key = hop_call.key if self._hop.digest else None

@@ -6,6 +6,7 @@ tag. So each answer identifies the state from which it came.
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import timedelta
@@ -19,6 +20,7 @@ from actorkit import (
     Rejected,
     Run,
     State,
+    Transaction,
     applies,
     atomically,
     command,
@@ -30,7 +32,7 @@ from actorkit.journal.protocols import Recorded
 from actorkit.journal.records import DELETED_TYPE
 from actorkit.testing.checkers import Model, Operation, Outcome, Seen, Violation
 
-__all__ = ["Account", "AccountModel", "check_effects", "check_shown", "circulate"]
+__all__ = ["Account", "AccountModel", "check_effects", "check_shown", "circulate", "level_out"]
 
 CENTS_MAX: Final = 60
 """A balance stays between this and its negative."""
@@ -127,6 +129,15 @@ async def circulate(run: Run, ids: list[str]) -> None:
         await atomically(*(run.get(Account, id).note(tag) for id in ids))
 
 
+async def level_out(tx: Transaction, tag: str, read: list[str], moved: list[str]) -> int:
+    """Moves the sum of some accounts towards 0, at others. Two of these would have write skew without their checks."""
+    found = await asyncio.gather(*(tx.get(Account, id).look(tag) for id in read))
+    total = sum(cents for cents, _ in found)
+    for number, id in enumerate(moved):
+        tx.add(tx.get(Account, id).move(f"{tag}.{number}", max(min(-total, 9), -9), "", ""))
+    return total
+
+
 class AccountModel(Model[Balance]):
     """A call of unknown outcome that would not succeed has no next state, so no later call can be the rejected one."""
 
@@ -174,7 +185,8 @@ def check_effects(
                 moves += [tag] * (event.type == "moved")
     requests: dict[str, list[Operation]] = {}
     for operation in operations:
-        requests.setdefault(operation.calls[0].arguments[0], []).append(operation)
+        if operation.calls:
+            requests.setdefault(operation.calls[0].arguments[0], []).append(operation)
     for tag, attempts in requests.items():
         outcomes = {attempt.outcome for attempt in attempts}
         found = {effect: stored.pop(effect, 0) for call in attempts[0].calls for effect in _effects_of(call)}

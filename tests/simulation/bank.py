@@ -17,7 +17,7 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit import SystemSettings, atomically
-from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Rejected
+from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Rejected, Unavailable
 from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.declaration import entity_type_of
@@ -26,12 +26,13 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.checkers import Reading, Recorder, Seen, Violation, check_converged, read_published
 from actorkit.testing.clusters import SimulatedClient
+from actorkit.testing.recorded_transact import RecordedTransact
 from actorkit.testing.simulation import NodeSettings, StoreSettings, World, stream
 from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.order import KnownLevels
 from actorkit.workflow.settings import WorkflowSettings
-from tests.simulation.accounts import Account, circulate
+from tests.simulation.accounts import Account, circulate, level_out
 from tests.simulation.notes import notes_left
 
 __all__ = ["IMPATIENT", "Bank", "BankLoad"]
@@ -68,6 +69,8 @@ class BankLoad(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     auditors: int = 1
     """Clients that only take snapshots, each through one node whatever becomes of it."""
     audit_within_s: float = 5.0
+    deciders: int = 0
+    """Clients that use ``transact``. What they move depends on what they have read at other accounts."""
     runs: int = 2
     impatient: int = 1
     is_cramped: bool = False
@@ -168,6 +171,7 @@ class Bank:
             *(self._as(f"client-{n}", self._work) for n in range(load.clients)),
             *(self._as(IMPATIENT, self._hurry) for _ in range(load.impatient)),
             *(self._as(f"auditor-{n}", self._audit, node=n) for n in range(load.auditors)),
+            *(self._decide(f"decider-{n}") for n in range(load.deciders)),
             self._as("rush", self._rush),
             self._as("runs", self._start_runs),
         )
@@ -231,6 +235,52 @@ class Bank:
             request = _Request(f"{clients[0].name}-{number}", [_Leg(id, "look") for id in ids])
             with suppress(CallError):
                 await self._attempt(clients[0], request, self.load.audit_within_s)
+
+    async def _decide(self, name: str) -> None:
+        random = stream(self.world.seed, f"{name}/work")
+        for number in count():
+            if not await self._goes_on(random.random()):
+                return
+            tag = f"{name}-{number}"
+            read = random.sample(self._ids, min(len(self._ids), random.choice([1, 2, 2, 3])))
+            moved = random.sample(self._ids, random.choice([0, 1, 1, 1, 2]))
+            key = None
+            if moved and random.random() < 0.5:
+                key = tag
+            is_repeated = key is not None and random.random() < 0.2
+            for attempt in range(_ATTEMPTS_MAX):
+                node = random.choice(self.world.nodes[: self.load.callers_nodes])
+                try:
+                    await self._transact(node, name, (tag, read, moved), key)
+                except Rejected:
+                    break
+                except CallError as error:
+                    if key is None and isinstance(error, OutcomeUnknown):
+                        break
+                    await self._sleep(0.01 * 3**attempt)
+                else:
+                    if not is_repeated:
+                        break
+                    is_repeated = False
+
+    async def _transact(self, node: Any, name: str, args: tuple[Any, ...], key: str | None) -> None:
+        if not node.up:
+            raise Unavailable(node.name, "it is down")
+        system = node.system
+
+        async def work() -> None:
+            anchor = None
+            if key is not None:
+                anchor = system.get(Account, args[2][0])
+            recorded = RecordedTransact(system, self.recorder, name, self._now_us)
+            await recorded.run(level_out, args, idempotency_key=key, anchor=anchor, deadline_s=None)
+
+        task = asyncio.ensure_future(self.world.spawn(node.process, work(), name=name))
+        # A crashed node never answers.
+        await asyncio.wait([task], timeout=_SERVED_AFTER_S)
+        if task.cancel() or task.cancelled() or isinstance(task.exception(), RuntimeError):
+            raise OutcomeUnknown(node.name, "it has stopped")
+        task.result()
 
     async def _start_runs(self, clients: list[SimulatedClient], random: Random) -> None:
         for number in range(self.load.runs):

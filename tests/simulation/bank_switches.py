@@ -17,10 +17,14 @@ from actorkit.sharding.shard import Shard
 from actorkit.testing.simulation import Fault, FaultPlan
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Finding, Trial
+from actorkit.transactions.checks import Stale
 from actorkit.transactions.holds import Holds
+from actorkit.transactions.hops import Verdict
 from actorkit.transactions.participant import Participant
-from actorkit.transactions.promises import PromiseKeeper
+from actorkit.transactions.promises import PromiseKeeper, committed
+from actorkit.transactions.reader import Reader
 from actorkit.transactions.rollback import Rollback
+from actorkit.transactions.work import Work
 from tests.simulation.bank import BankLoad
 from tests.simulation.bank_trials import BANK, CALM
 
@@ -29,6 +33,7 @@ __all__ = ["BANK_SWITCHES", "BankSwitch"]
 _BRIEF = BankLoad(accounts=4, clients=6, seconds=0.4, think_max_s=0.03, rush=2, runs=0, impatient=0)
 _SPREAD = replace(_BRIEF, accounts=16, shards=12, clients=10, seconds=0.3, auditors=0)
 """Many transactions are under way at once."""
+_DECIDING = replace(_BRIEF, accounts=8, shards=12, clients=3, deciders=8, rush=0, auditors=0, busy_from=32)
 _PAUSE = (Fault("pause", 0.2, 2.5, "node-3"),)
 """Longer than a hold, and shorter than a lease."""
 
@@ -120,36 +125,62 @@ def _writers_hold_nothing() -> list[Any]:
     return [patch.object(Participant, "_send_on", sent_on)]
 
 
-def _snapshots_hold_nothing() -> list[Any]:
-    send_on, answered = Participant._send_on, Participant._answered
-
-    def sent_on(self: Participant, *args: Any) -> None:
-        send_on(self, *args)
-        if not self._call.handler.kind.writes:
-            _let_go(self)
-
-    def passed_on(self: Participant, *args: Any) -> None:
-        if self._call.handler.kind.writes:
-            answered(self, *args)
-        elif (error := args[-1].exception()) is not None:
-            self._call.fail(error)
-        else:
-            self._call.reply(args[-1].result())
-
-    return [patch.object(Participant, "_send_on", sent_on), patch.object(Participant, "_answered", passed_on)]
+def _readers_keep_no_writer_out() -> list[Any]:
+    return [patch("actorkit.transactions.holds._Readers.holds_back", lambda self, entity, call: False)]
 
 
 def _snapshots_need_no_lease() -> list[Any]:
-    abort = Participant._abort
+    def without_lease(method: Callable[..., None]) -> Callable[..., None]:
+        def patched(self: Participant, *args: Any) -> None:
+            if self._call.handler.kind.writes:
+                method(self, *args)
+            else:
+                with patch.object(Shard, "lease_is_valid", lambda self: True):
+                    method(self, *args)
 
-    def aborted(self: Participant, *args: Any) -> None:
-        if self._call.handler.kind.writes:
-            abort(self, *args)
-        else:
-            with patch.object(Shard, "lease_is_valid", lambda self: True):
-                abort(self, *args)
+        return patched
 
-    return [patch.object(Participant, "_abort", aborted)]
+    return [patch.object(each, "_abort", without_lease(each._abort)) for each in (Participant, Reader)]
+
+
+def _reads_are_not_checked() -> list[Any]:
+    run_request = Work._run_request
+
+    def ran(self: Work, request: Any) -> Any:
+        error = run_request(self, request)
+        if isinstance(error, Stale):
+            return None
+        return error
+
+    return [patch.object(Work, "_run_request", ran)]
+
+
+def _guards_are_dropped() -> list[Any]:
+    def without_guards(promises: Any, *args: Any) -> Any:
+        return committed([each for each in promises if each.body], *args)
+
+    return [patch("actorkit.transactions.participant.committed", without_guards)]
+
+
+def _readers_in_doubt_keep_their_epoch() -> list[Any]:
+    def released(self: Reader, doubt: Any) -> None:
+        self._abort(Verdict(error=doubt, try_again=True))
+
+    return [patch.object(Reader, "_outdate_guard", released)]
+
+
+def _readers_forget_that_a_hop_is_resent() -> list[Any]:
+    send_on = Reader._send_on
+
+    def sent_on(self: Reader, *args: Any) -> None:
+        send_on(self, *args)
+        self._onward.attempt = 1
+
+    return [patch.object(Reader, "_send_on", sent_on)]
+
+
+def _readers_see_unstored_events() -> list[Any]:
+    return [patch.object(Reader, "_awaits_appends", lambda self: False)]
 
 
 def _nothing_is_sent_back() -> list[Any]:
@@ -199,7 +230,7 @@ BANK_SWITCHES: tuple[BankSwitch, ...] = (
     BankSwitch(
         "hold of a snapshot",
         "a snapshot releases each entity before it reads the next",
-        _snapshots_hold_nothing,
+        _readers_keep_no_writer_out,
         load=replace(_BRIEF, auditors=4),
         finds="no serial order exists",
     ),
@@ -229,5 +260,40 @@ BANK_SWITCHES: tuple[BankSwitch, ...] = (
         _nothing_is_sent_back,
         load=replace(_BRIEF, is_disordered=True),
         finds="[stall]",
+    ),
+    BankSwitch("check of a read", "a stale read of transact commits", _reads_are_not_checked, load=_DECIDING),
+    BankSwitch(
+        "shared hold",
+        "a writer passes the transactions that have checked its entity",
+        _readers_keep_no_writer_out,
+        load=_DECIDING,
+    ),
+    BankSwitch(
+        "guard",
+        "the journal does not check the epoch of an entity that was only read",
+        _guards_are_dropped,
+        (Fault("late_appends", 0.1, 0.5, intensity=1.0),),
+        replace(_DECIDING, seconds=4.0, think_max_s=0.2),
+    ),
+    BankSwitch(
+        "epoch of a reader in doubt",
+        "a reader without an answer lets writers in, and keeps its epoch",
+        _readers_in_doubt_keep_their_epoch,
+        (Fault("late_appends", 0.1, 0.5, intensity=1.0),),
+        replace(_DECIDING, seconds=4.0, think_max_s=0.2),
+    ),
+    BankSwitch(
+        "resent hop of a reader",
+        "a reader sends a resent hop on as a new one",
+        _readers_forget_that_a_hop_is_resent,
+        _again_and_again("flapping_links", 0.05, 0.02),
+        _DECIDING,
+    ),
+    BankSwitch(
+        "stored events of a reader",
+        "a check sees events that are not stored yet",
+        _readers_see_unstored_events,
+        _again_and_again("disk_full", 0.1, 0.005),
+        replace(_DECIDING, seconds=0.8),
     ),
 )

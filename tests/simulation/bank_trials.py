@@ -27,6 +27,7 @@ from actorkit.testing.checkers import (
     check_snapshots,
     read_contents,
 )
+from actorkit.testing.recorded_transact import NO_EFFECT
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, stream, swarm
 from actorkit.testing.simulation.disk import without_waiting
 from actorkit.testing.simulation.trial import Case, Finding, Result, Trial
@@ -38,6 +39,10 @@ __all__ = ["BANK", "CALM", "BankSimulation", "flurry"]
 
 _NODES: Final = ("node-1", "node-2", "node-3")
 _KINDS: Final = tuple(name for name, kind in CATALOGUE.items() if kind.in_swarm)
+
+
+def _deciders(seed: int) -> int:
+    return stream(seed, "deciders").choice([0, 2, 4])
 
 
 def flurry(seed: int, kinds: Sequence[str]) -> Trial[BankLoad]:
@@ -54,6 +59,7 @@ def flurry(seed: int, kinds: Sequence[str]) -> Trial[BankLoad]:
         busy_from=random.choice([2, 4, 32]),
         is_cramped=random.random() < 0.3,
         is_disordered=random.random() < 0.25,
+        deciders=_deciders(seed),
     )
     faults = [
         Fault(
@@ -94,6 +100,7 @@ class BankSimulation:
             seconds=4.0 * stretch,
             think_max_s=0.3 * stretch,
             busy_from=random.choice([2, 4, 8]),
+            deciders=_deciders(seed),
         )
         if not self._is_calm:
             load = msgspec.structs.replace(load, is_cramped=random.random() < 0.3)
@@ -128,7 +135,7 @@ class BankSimulation:
         return result, bank
 
     def simpler(self, load: BankLoad) -> Iterator[BankLoad]:
-        for name in ("rush", "auditors", "runs", "impatient", "is_cramped", "is_disordered"):
+        for name in ("rush", "auditors", "deciders", "runs", "impatient", "is_cramped", "is_disordered"):
             if value := getattr(load, name):
                 yield msgspec.structs.replace(load, **{name: type(value)()})
         for name, least in (("seconds", 1), ("clients", 0), ("accounts", 2), ("rush", 1)):
@@ -169,7 +176,7 @@ def _disturbances(bank: Bank, operations: list[Operation]) -> Iterator[Violation
     """Without harmful faults, a failed call or a timed-out hold shows a deadlock or a broken hand-off."""
     for operation in operations:
         is_answered = operation.outcome in (Outcome.REPLIED, Outcome.REJECTED) or "injected" in str(operation.value)
-        if not is_answered and not operation.client.startswith(IMPATIENT):
+        if not is_answered and operation.value != NO_EFFECT and not operation.client.startswith(IMPATIENT):
             yield Violation("stall", f"operation {operation.number}", f"it has failed: {operation.value}")
     if doubts := bank.counted("transaction_doubts"):
         yield Violation("stall", "the nodes", f"{doubts} holds have ended in doubt")

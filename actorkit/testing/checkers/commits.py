@@ -64,12 +64,16 @@ def stored_result(commit: Commit) -> tuple[Outcome, Any]:
         details = plain(error.details)
         return Outcome.REJECTED, {"code": error.code, "details": details, "call_index": transaction.rejected}
     if transaction is not None:
-        return Outcome.REPLIED, [plain(without_versions(_decode_reply(call.reply))) for call in transaction.calls]
+        return Outcome.REPLIED, replies_in(transaction)
     if outcome is None:
         return Outcome.UNKNOWN, None
     if outcome.code:
         return Outcome.REJECTED, {"code": outcome.code, "details": plain(outcome.attributes.get("details"))}
     return Outcome.REPLIED, plain(without_versions(outcome.reply))
+
+
+def replies_in(transaction: TransactionRecord) -> list[Any]:
+    return [plain(without_versions(_decode_reply(call.reply))) for call in transaction.calls]
 
 
 def _transaction_in(record: Recorded) -> TransactionRecord | None:

@@ -82,11 +82,25 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Each item of `arguments` is then one call, as `[entity, name, arguments]`. A reply is the list of all replies,
     and a rejection also has `"call_index"`.
     """
+    reads: tuple[tuple[str, str, tuple[Any, ...], Outcome, Any], ...] = ()
+    """For one run of a function of `transact`: each query's entity, name, arguments, outcome and value."""
 
     @property
     def entities(self) -> tuple[str, ...]:
         """The entities that the operation calls, each once."""
-        return tuple(dict.fromkeys(call[0] for call in self.arguments)) if self.is_transaction else (self.entity,)
+        if not self.is_transaction:
+            return (self.entity,)
+        # A function of ``transact`` may only read.
+        return tuple(dict.fromkeys(call[0] for call in self.arguments or self.reads))
+
+    @property
+    def queries(self) -> list[Operation]:
+        """The `reads`, each as an ordinary operation."""
+        ordinary = msgspec.structs.replace(self, is_transaction=False, key=None, reads=())
+        return [
+            msgspec.structs.replace(ordinary, entity=entity, name=name, arguments=given, outcome=outcome, value=value)
+            for entity, name, given, outcome, value in self.reads
+        ]
 
     @property
     def calls(self) -> list[Operation]:
@@ -105,7 +119,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             elif outcome is Outcome.REJECTED and index != (rejected := value["call_index"]):
                 outcome, value = Outcome.UNKNOWN if index < (rejected or 0) else Outcome.NOT_EXECUTED, None
             changed = {"entity": entity, "name": name, "arguments": tuple(arguments), "outcome": outcome}
-            calls.append(msgspec.structs.replace(self, **changed, value=value, is_transaction=False))
+            calls.append(msgspec.structs.replace(self, **changed, value=value, is_transaction=False, reads=()))
         return calls
 
     @property
@@ -221,7 +235,9 @@ def _wrong(operation: Operation, seen: set[int]) -> str | None:
 
 def _wrong_transaction(operation: Operation) -> str | None:
     try:
-        count = len(msgspec.convert(operation.arguments, _Calls))
+        count = 0
+        if operation.arguments or not operation.reads:
+            count = len(msgspec.convert(operation.arguments, _Calls))
         if operation.outcome is Outcome.REPLIED and len(msgspec.convert(operation.value, list[Any])) != count:
             return f"a transaction of {count} calls must have {count} replies"
     except msgspec.ValidationError as error:
@@ -328,14 +344,22 @@ class Recorder:
         at_us: int,
         key: str | None = None,
         command_id: str | None = None,
+        reads: Sequence[tuple[str, str, Sequence[Any], Outcome, Any]] = (),
     ) -> int:
         """Records the start of a transaction or a snapshot, like `invoke`.
 
-        Each of the `calls` is a tuple of the entity, the command or query, and the arguments.
+        Each of the `calls` is a tuple of the entity, the command or query, and the arguments. `reads` is as in
+        `Operation`.
         """
-        entity, name = f"actorkit.transaction/{calls[0][0]}", "+".join(call[1] for call in calls)
+        all_calls = [*reads, *calls]
+        entity = f"actorkit.transaction/{all_calls[0][0]}"
+        name = "+".join(call[1] for call in all_calls)
         number = self.invoke(client, entity, name, calls, at_us=at_us, key=key, command_id=command_id)
-        self._operations[-1] = msgspec.structs.replace(self._operations[-1], is_transaction=True)
+        plain_reads = tuple(
+            (target, query, tuple(plain(list(given))), outcome, plain(value))
+            for target, query, given, outcome, value in reads
+        )
+        self._operations[-1] = msgspec.structs.replace(self._operations[-1], is_transaction=True, reads=plain_reads)
         return number
 
     def replied(self, number: int, value: Any, *, at_us: int) -> None:

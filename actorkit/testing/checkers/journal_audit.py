@@ -239,6 +239,10 @@ class _Acknowledged:
     def strangers(self) -> Iterator[Violation]:
         asked = {operation.key for operation in self.operations}
         for key, record in self.keyed.items():
+            commit = self.transactions.get(command_id_of(record) or "")
+            if commit is not None and commit.transaction is not None and not commit.transaction.calls_of(self.entity):
+                # ``transact`` has only read this entity.
+                continue
             # A transaction without a key of its caller uses its id.
             if key not in asked and not (is_transaction_id(key) and key == command_id_of(record)):
                 yield self._violation(f"key {key!r} has an effect at position {record.position}, but no client used it")

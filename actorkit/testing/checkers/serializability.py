@@ -4,7 +4,8 @@ The journal spares the search that ``linearizability`` needs, because it shows t
 
 1. Each commit is matched with the operations that asked for it, and their outcomes must agree with it.
 2. The model replays each entity's writes. That gives the entity's state at each version.
-3. An operation that wrote no event must fit one of the versions that existed while it ran.
+3. An operation that wrote no event must fit one of the versions that existed while it ran. So must the reads of
+   ``transact``, all those of one entity at one version.
 4. The versions and real time order the operations. That order must have no cycle.
 
 This is the serialization graph of Adya ("Weak consistency", 1999), with real-time edges as in Elle (Kingsbury and
@@ -29,6 +30,7 @@ from actorkit.testing.checkers.contents import Contents
 from actorkit.testing.checkers.history import History, Operation, Outcome, Violation
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.shares import own_calls, share_of, step_of
+from actorkit.transactions.checks import RESULT
 
 _Moment: TypeAlias = tuple[float, int]
 
@@ -123,6 +125,7 @@ class _Check:
         entities = {entity: self._replay(entity) for entity in commits.by_stream}
         for action in (*self._stored.values(), *self._unstored):
             self._place_reads(action, entities)
+            self._place_checks(action, entities)
         self._order_in_time()
         self._find_cycle()
 
@@ -251,12 +254,43 @@ class _Check:
             if not fitting:
                 self._report_misfit(action, entity, versions, possible)
                 continue
-            first, last = fitting[0], fitting[-1]
-            if first > 0:
-                cause = f"wrote version {versions.versions[first]} of {entity}, which was seen by"
-                self._order(versions.writes[first - 1], action, cause)
-            if last < len(versions.writes):
-                self._order(action, versions.writes[last], f"read version {versions.versions[last]} of {entity} before")
+            self._order_between(action, entity, versions, fitting)
+
+    def _place_checks(self, action: _Action, entities: dict[str, _Versions]) -> None:
+        """Order an attempt of ``transact`` among the writes of each entity that its function has read."""
+        if action.operation is None or not action.operation.reads:
+            return
+        queries = action.operation.queries
+        for entity in dict.fromkeys(query.entity for query in queries):
+            if entity not in entities:
+                entities[entity] = self._replay(entity)
+            versions = entities[entity]
+            possible = versions.during(action)
+            if action.commit is not None and entity in action.commit.places:
+                number = bisect_right(versions.versions, action.commit.places[entity].after) - 1
+                possible = range(number, number + 1)
+            own = [query for query in queries if query.entity == entity]
+            fitting = [number for number in possible if self._explains(entity, versions, number, own)]
+            if fitting:
+                self._order_between(action, entity, versions, fitting)
+            elif possible:
+                got = [query.value for query in own]
+                self._found(action, f"its reads of {entity}, {got!r}, were stale when it took effect")
+
+    def _explains(self, entity: str, versions: _Versions, number: int, queries: Sequence[Operation]) -> bool:
+        model = self._model_of(entity)
+        if model is None or number >= len(versions.states):
+            return True
+        return any(all(state in model.step(state, query) for query in queries) for state in versions.states[number])
+
+    def _order_between(self, action: _Action, entity: str, versions: _Versions, fitting: Sequence[int]) -> None:
+        first = fitting[0]
+        last = fitting[-1]
+        if first > 0:
+            cause = f"wrote version {versions.versions[first]} of {entity}, which was seen by"
+            self._order(versions.writes[first - 1], action, cause)
+        if last < len(versions.writes) and versions.writes[last] is not action:
+            self._order(action, versions.writes[last], f"read version {versions.versions[last]} of {entity} before")
 
     def _fits(self, action: _Action, entity: str, versions: _Versions, number: int) -> bool:
         model = self._model_of(entity)
@@ -329,7 +363,10 @@ def _named(operation: Operation) -> str:
 
 def _request_of(operation: Operation) -> bytes:
     """Return a value that the attempts of one keyed request share."""
-    request = operation.key, operation.entities, operation.name, operation.arguments
+    request: object = operation.key, operation.entities, operation.name, operation.arguments
+    if operation.name.endswith(RESULT):
+        # Each run of a function of ``transact`` has reads of its own, and is recorded with its own outcome.
+        request = operation.number
     return msgspec.json.encode(request, order="deterministic")
 
 

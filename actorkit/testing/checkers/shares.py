@@ -13,6 +13,7 @@ import msgspec
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.history import Operation, Outcome
 from actorkit.testing.checkers.model import Model
+from actorkit.transactions.checks import RESULT
 
 
 def by_entity(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
@@ -38,7 +39,8 @@ def share_of(operation: Operation, entity: str) -> Operation:
 
 def own_calls(share: Operation) -> list[Operation]:
     """Return the calls that ran at the share's entity."""
-    return [call for call in share.calls if call.entity == share.entity and call.outcome is not Outcome.NOT_EXECUTED]
+    calls = [call for call in share.calls if call.entity == share.entity and call.name != RESULT]
+    return [call for call in calls if call.outcome is not Outcome.NOT_EXECUTED]
 
 
 def step_of(model: Model[Any], state: Any, share: Operation) -> Collection[Any]:
