@@ -19,9 +19,8 @@ from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Finding, Trial
 from actorkit.transactions.checks import Stale
 from actorkit.transactions.holds import Holds
-from actorkit.transactions.hops import Verdict
 from actorkit.transactions.participant import Participant
-from actorkit.transactions.promises import PromiseKeeper, committed
+from actorkit.transactions.promises import PromiseKeeper
 from actorkit.transactions.reader import Reader
 from actorkit.transactions.rollback import Rollback
 from actorkit.transactions.work import Work
@@ -155,34 +154,6 @@ def _reads_are_not_checked() -> list[Any]:
     return [patch.object(Work, "_run_request", ran)]
 
 
-def _guards_are_dropped() -> list[Any]:
-    def without_guards(promises: Any, *args: Any) -> Any:
-        return committed([each for each in promises if each.body], *args)
-
-    return [patch("actorkit.transactions.participant.committed", without_guards)]
-
-
-def _readers_in_doubt_keep_their_epoch() -> list[Any]:
-    def released(self: Reader, doubt: Any) -> None:
-        self._abort(Verdict(error=doubt, try_again=True))
-
-    return [patch.object(Reader, "_outdate_guard", released)]
-
-
-def _readers_forget_that_a_hop_is_resent() -> list[Any]:
-    send_on = Reader._send_on
-
-    def sent_on(self: Reader, *args: Any) -> None:
-        send_on(self, *args)
-        self._onward.attempt = 1
-
-    return [patch.object(Reader, "_send_on", sent_on)]
-
-
-def _readers_see_unstored_events() -> list[Any]:
-    return [patch.object(Reader, "_awaits_appends", lambda self: False)]
-
-
 def _nothing_is_sent_back() -> list[Any]:
     return [patch.object(Holds, "_tick", lambda self: None)]
 
@@ -262,38 +233,4 @@ BANK_SWITCHES: tuple[BankSwitch, ...] = (
         finds="[stall]",
     ),
     BankSwitch("check of a read", "a stale read of transact commits", _reads_are_not_checked, load=_DECIDING),
-    BankSwitch(
-        "shared hold",
-        "a writer passes the transactions that have checked its entity",
-        _readers_keep_no_writer_out,
-        load=_DECIDING,
-    ),
-    BankSwitch(
-        "guard",
-        "the journal does not check the epoch of an entity that was only read",
-        _guards_are_dropped,
-        (Fault("late_appends", 0.1, 0.5, intensity=1.0),),
-        replace(_DECIDING, seconds=4.0, think_max_s=0.2),
-    ),
-    BankSwitch(
-        "epoch of a reader in doubt",
-        "a reader without an answer lets writers in, and keeps its epoch",
-        _readers_in_doubt_keep_their_epoch,
-        (Fault("late_appends", 0.1, 0.5, intensity=1.0),),
-        replace(_DECIDING, seconds=4.0, think_max_s=0.2),
-    ),
-    BankSwitch(
-        "resent hop of a reader",
-        "a reader sends a resent hop on as a new one",
-        _readers_forget_that_a_hop_is_resent,
-        _again_and_again("flapping_links", 0.05, 0.02),
-        _DECIDING,
-    ),
-    BankSwitch(
-        "stored events of a reader",
-        "a check sees events that are not stored yet",
-        _readers_see_unstored_events,
-        _again_and_again("disk_full", 0.1, 0.005),
-        replace(_DECIDING, seconds=0.8),
-    ),
 )

@@ -121,11 +121,12 @@ class Link:
 
 
 class Bank:
-    def __init__(self, system, chance):
+    def __init__(self, system, chance, streams=None):
         self.system, self.region, self.chance = system, system.region, chance
+        self.streams = streams or list(STREAMS.values())
         self.links, self.history = defaultdict(lambda: Link(self)), []
         self.stalled = []
-        self.shards = [self.region.shard_of(stream) for stream in STREAMS.values()]
+        self.shards = [self.region.shard_of(stream) for stream in self.streams]
         self.region._coordinator.begin = self.region.services.provided(Holds).begin = self.begin
 
     def begin(self, hop):
@@ -139,7 +140,7 @@ class Bank:
         return hop.future
 
     def change_levels(self, _):
-        levels = {stream: self.chance.randrange(4) for stream in STREAMS.values()}
+        levels = {stream: self.chance.randrange(4) for stream in self.streams}
         asyncio.get_running_loop().call_soon(self.region._coordinator.levels.learn, levels)
 
     def disturb(self, shard):
