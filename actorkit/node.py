@@ -576,9 +576,9 @@ class ActorSystem:
     ) -> float:
         """Wait until this node has time for a new request. Call it first in a server's route, but not in health checks.
 
-        It returns at once unless the node is busy. Calls to entities wait in the same way by themselves, and `Api` does
-        this for its routes. Your own routes need it so that an overloaded node spends little on requests that it
-        refuses.
+        It returns at once unless the node is busy. Calls to entities wait in the same way by themselves, and `Api` and
+        `actorkit node` do this for their routes. Your own server needs it so that an overloaded node spends little on
+        requests that it refuses.
 
         Args:
             deadline_s: How long the client waits for the answer. Defaults to `PersistenceSettings.deadline_default_s`.

@@ -189,6 +189,13 @@ class Record:
             pid = PersistenceId(pid.type, "")
         self._ended.add((pid, in_doubt))
 
+    @property
+    def may_have_written(self) -> bool:
+        """False if each command has failed without an effect, and no run was called."""
+        if self._open or self.confirmed:
+            return True
+        return any(in_doubt or pid == _ANY_ENTITY for pid, in_doubt in self._ended.copy())
+
     def entries(self) -> set[_Entry]:
         # A client's thread may be recording. In this order, a call that ends meanwhile is not missed.
         open = [(pid, True) for pids in self._open.copy().values() for pid in pids]

@@ -10,6 +10,7 @@ _TABLES: Final = (*_POSTGRES, "sqlalchemy[asyncio]")
 
 EXTRAS: Final[dict[str, tuple[str, ...]]] = {
     "archive": ("obstore", "zstandard"),
+    "asgi": ("uvicorn", "websockets"),
     "erasure": ("cryptography",),
     "kafka": (*_TABLES, "aiokafka"),
     "otel": ("opentelemetry-api",),

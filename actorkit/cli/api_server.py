@@ -3,38 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import click
 from aiohttp import web
 
+from actorkit._util.extras import missing_package
 from actorkit._util.introspection import signature_of
 from actorkit.http import Api, Listener
+from actorkit.http.hosting.aiohttp_server import AiohttpServer
+from actorkit.http.hosting.host import IDLE_MAX_S, REQUESTS_END_S, Host, HostOptions, Server, StartFailed
 from actorkit.node import ActorSystem
 from actorkit.operations.guard import bracketed
 from actorkit.remoting.security import host_and_port
 
-_IDLE_MAX_S: Final = 75.0
-_SHUTDOWN_S: Final = 5.0
 _LAST_REQUESTS_S: Final = 0.2
 """The time for a request to arrive on the last accepted connection. A proxy does not repeat a POST that it has sent."""
-_FORM: Final = "--api must name a plain function such as `def api(system): return Api(system, ...)`."
+_UVICORN_MIN: Final = (0, 45)
+_NO_OPTIONS: Final = HostOptions()
+_FORM: Final = (
+    "--api must name an aiohttp or ASGI application, or a plain function such as `def api(system)` that returns an "
+    "application or an Api."
+)
 
 
 class ApiServer:
     """Builds the API and binds its address early, so that a mistake ends the command before the node joins."""
 
-    def __init__(self, make_api: Callable[..., object], system: ActorSystem) -> None:
-        try:
-            signature_of(make_api).bind(system)
-        except TypeError:
-            raise click.ClickException(_FORM) from None
-        api = make_api(system)
-        if not isinstance(api, Api) or api.system is not system:
-            raise click.ClickException(f"{_FORM} This one returned no Api of the system that it was given.")
-        self._api = api
-        self._runner: web.AppRunner | None = None
+    def __init__(self, named: Callable[..., object], system: ActorSystem, options: HostOptions = _NO_OPTIONS) -> None:
+        self._server = _server_of(_application_of(named, system), system, options)
 
     def bind(self, address: str) -> str:
         """Take the port, and return the address with its number. Connections are refused until ``start``."""
@@ -47,26 +46,104 @@ class ApiServer:
         return self.address
 
     async def start(self) -> None:
-        self._runner = web.AppRunner(
-            self._api.aiohttp(),
-            access_log=None,
-            keepalive_timeout=_IDLE_MAX_S,
-            shutdown_timeout=_SHUTDOWN_S,
-            auto_decompress=False,  # The API refuses a compressed body, which aiohttp would unpack all the same.
-        )
-        await self._runner.setup()
-        assert self._runner.server is not None
         try:
-            self._listener.start(self._runner.server)
+            protocol = await self._server.start()
+        except StartFailed:
+            raise click.ClickException(
+                "The application of --api has failed in its start-up. The log event http.server_error has the cause."
+            ) from None
+        try:
+            self._listener.start(protocol)
         except OSError as error:  # Outside Linux, another process may have bound the port too.
             raise _cannot_serve(self.address, error) from error
 
     async def stop(self) -> None:
         """Stop listening, end the streams, and let the requests in progress finish."""
         await self._listener.stop()
+        await asyncio.sleep(_LAST_REQUESTS_S)
+        await self._server.stop()
+
+
+class _ApiAlone:
+    """Serves an ``Api`` by itself. It admits and limits its own requests, so it needs no ``Host``."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._runner: web.AppRunner | None = None
+
+    async def start(self) -> Callable[[], asyncio.BaseProtocol]:
+        self._runner = web.AppRunner(
+            self._api.aiohttp(),
+            access_log=None,
+            keepalive_timeout=IDLE_MAX_S,
+            shutdown_timeout=REQUESTS_END_S,
+            auto_decompress=False,  # The API refuses a compressed body, which aiohttp would unpack all the same.
+        )
+        await self._runner.setup()
+        assert self._runner.server is not None
+        return self._runner.server
+
+    async def stop(self) -> None:
         if self._runner is not None:
-            await asyncio.sleep(_LAST_REQUESTS_S)
             await self._runner.cleanup()
+
+
+def _application_of(named: Callable[..., object], system: ActorSystem) -> object:
+    """Call ``named`` if it is a function of the system. Otherwise it may be the application itself."""
+    if isinstance(named, web.Application) or inspect.iscoroutinefunction(named) or not _takes(named, 1):
+        return named
+    if inspect.iscoroutinefunction(type(named).__call__):
+        return named  # an ASGI middleware that takes *args
+    return named(system)
+
+
+def _server_of(app: object, system: ActorSystem, options: HostOptions) -> Server:
+    if isinstance(app, Api):
+        if app.system is not system:
+            raise click.ClickException(f"{_FORM} This is no Api of the system that the node passes to that function.")
+        unused = options.first_given()
+        if unused is not None:
+            raise click.ClickException(
+                f"--{unused.replace('_', '-')} applies to an aiohttp or ASGI application, but --api names an Api. "
+                "Remove the option. An Api takes its limits from Api(..., settings=ApiSettings(...))."
+            )
+        return _ApiAlone(app)
+    if isinstance(app, web.Application):
+        if options.root_path is not None:
+            raise click.ClickException(
+                "--root-path applies to an ASGI application, but --api names an aiohttp one. Remove the option, let "
+                "the proxy keep the prefix, and use app.add_subapp(prefix, ...)."
+            )
+        return AiohttpServer(app, Host(system, options))
+    if _takes(app, 3) and not isinstance(app, type):
+        return _asgi_server(app, Host(system, options))
+    if _takes(app, 2):
+        raise click.ClickException(f"{_FORM} A WSGI application, such as Flask's, needs a server of its own.")
+    raise click.ClickException(f"{_FORM} It has led to an object of the type {type(app).__name__}.")
+
+
+def _asgi_server(app: Any, host: Host) -> Server:
+    try:
+        import uvicorn
+    except ImportError as error:
+        raise click.ClickException(missing_package("An ASGI application", error.name, extra="asgi")) from None
+    if tuple(map(int, uvicorn.__version__.split(".")[:2])) < _UVICORN_MIN:
+        raise click.ClickException(
+            f"An ASGI application needs uvicorn {'.'.join(map(str, _UVICORN_MIN))} or newer, but {uvicorn.__version__} "
+            "is installed. Run: pip install --upgrade uvicorn"
+        )
+    from actorkit.http.hosting.uvicorn_server import UvicornServer
+
+    return UvicornServer(app, host)
+
+
+def _takes(function: Any, count: int) -> bool:
+    """Return whether ``function`` can be called with this many positional arguments."""
+    try:
+        signature_of(function).bind(*[None] * count)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def _cannot_serve(address: str, error: OSError) -> click.ClickException:

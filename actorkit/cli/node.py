@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import os
+import re
+import sys
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from typing import Any, Literal
@@ -36,6 +39,8 @@ from actorkit.cli.serving import (
     slots_by_pool,
 )
 from actorkit.cli.user_code import import_modules, module_name, named
+from actorkit.http.hosting.host import HostOptions
+from actorkit.node import ActorSystem
 from actorkit.process import run
 from actorkit.remoting.security import host_and_port
 from actorkit.sharded.registry import sharded_types
@@ -74,8 +79,30 @@ _log = structlog.get_logger("actorkit.node")
     help="The database for the tables of --projections, such as sqlite:///reports.db.",
 )
 @password_options("database", "--database")
-@env_option("--api", metavar="MODULE:NAME", help="A function that takes the system and returns the Api to serve.")
+@env_option(
+    "--api",
+    metavar="MODULE:NAME",
+    help=(
+        "The aiohttp or ASGI application to serve, such as shop.web:app, or a function that takes the system and "
+        "returns an application or an Api."
+    ),
+)
 @env_option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address at which --api is served.")
+@env_option(
+    "--body-max-bytes",
+    type=click.IntRange(1),
+    help="The largest request body for the application of --api; 1 MiB by default, or aiohttp's client_max_size.",
+)
+@env_option(
+    "--body-timeout-s",
+    type=click.IntRange(1, 86_400),
+    help="Seconds in which a client must send its body to the application of --api; 10 by default.",
+)
+@env_option(
+    "--root-path",
+    metavar="/PREFIX",
+    help="The prefix that a proxy has removed from each path, for the links of the ASGI application of --api.",
+)
 @env_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
 @env_option(
     "--console",
@@ -105,6 +132,9 @@ def node(
     database: str | None,
     api: str | None,
     http: str,
+    body_max_bytes: int | None,
+    body_timeout_s: int | None,
+    root_path: str | None,
     shards: int | None,
     console: Literal["on", "read-only", "off"],
     check: bool,
@@ -143,10 +173,17 @@ def node(
             plans = named(schedules, place_of("schedules"), "dict", lambda it: isinstance(it, Mapping))
     with blaming("task"):
         tasks = _tasks(task)
+    if root_path and not re.fullmatch(r"/[\w./~-]*", root_path, re.ASCII):
+        raise ConfigError(f"{place_of('root_path')} must be a plain path that begins with a slash, such as /shop.")
+    hosting = HostOptions(body_max_bytes, body_timeout_s, root_path or None)
+    needs_api = hosting.first_given()
+    if api is None and needs_api is not None:
+        raise ConfigError(f"{place_of(needs_api)} applies to a web application. Name one with --api MODULE:NAME.")
     make_api = None
     if api is not None:
         with blaming("api"):
-            make_api = named(api, place_of("api"), "function", callable)
+            make_api = named(api, place_of("api"), "function or application", callable)
+        _warn_of_other_systems(module_name(api.partition(":")[0]))
     declared: list[Any] = []
     if projections:
         if not database:
@@ -167,7 +204,7 @@ def node(
     server = None
     if make_api is not None:
         with blaming("api"):
-            server = ApiServer(make_api, system)
+            server = ApiServer(make_api, system, hosting)
         with blaming("http"):
             host_and_port(http)
             if not check:  # A running node may have the port.
@@ -176,6 +213,14 @@ def node(
         report_checked()
         return
     run(_serve(system, worker, server, projecting, types, leave_delay_s))
+
+
+def _warn_of_other_systems(module: str) -> None:
+    """An application that was written for another server has a system of its own, which its routes would still use."""
+    for name, value in vars(sys.modules[module]).items():
+        if issubclass(type(value), ActorSystem):
+            hint = "The node's options do not apply to this system. In routes, use actorkit.http.current_system()."
+            _log.warning("node.other_system", variable=f"{module}.{name}", hint=hint)
 
 
 def _tasks(options: tuple[str, ...]) -> dict[str, Any]:
@@ -234,21 +279,34 @@ async def _serve(
         if server is not None:
             # A proxy tries another node after a refused connection, but passes status 503 on to its client.
             await system.wait_until_ready(unless=lifetime.stopping)
+            # It stops after the hand-off, and before the system, which the application's clean-up may still call.
+            opened.push_async_callback(server.stop)
+            await _start_server(server, unless=lifetime.stopping)
         if not lifetime.stopping.is_set():
-            await _begin_serving(system, server, types)
+            _report_started(system, server, types)
         await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
         await lifetime.stop_worker()  # First, so that this node can still store the results.
         await system.leave(after_s=leave_delay_s)
-        if server is not None:
-            await server.stop()
     _log.info("node.stopped", name=system.node.name)
 
 
-async def _begin_serving(system: CommandSystem, server: ApiServer | None, types: list[str]) -> None:
+async def _start_server(server: ApiServer, *, unless: asyncio.Event) -> None:
+    """Start the server. A signal interrupts the application's start-up, which may take any time."""
+    if unless.is_set():
+        return
+    starting = asyncio.create_task(server.start())
+    stopping = asyncio.create_task(unless.wait())
+    stopping.add_done_callback(lambda _: starting.cancel())
+    await asyncio.wait([starting])
+    stopping.cancel()
+    if not starting.cancelled():
+        starting.result()
+
+
+def _report_started(system: CommandSystem, server: ApiServer | None, types: list[str]) -> None:
     served = ""
     if server is not None:
-        await server.start()
         served = f", and serves its API at http://{server.address}"
     system.why_idle = None
     _log.info("node.started", name=system.node.name, types=types, console=system.console_url)

@@ -16,6 +16,7 @@ from actorkit.client import Client
 from actorkit.errors import ConfigurationError, DeclarationError, InvalidId
 from actorkit.http import asgi
 from actorkit.http.access import Allow, ApiCall
+from actorkit.http.current import serving_node
 from actorkit.http.events import EventsRoute
 from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
 from actorkit.http.failures import encode_problem, log_failure, problem_of
@@ -185,6 +186,11 @@ class Api:
             raise Problem(503, "unavailable", _NOT_RUNNING, retryable=True)
         return function(system)
 
+    def _is_admitted(self) -> bool:
+        """Return whether the request has come through an application of this node. It must not wait twice."""
+        node = serving_node.get()
+        return node is not None and node.system is self.system
+
     async def _answer(self, exchange: Exchange) -> Response:
         """Answer a request. The adapter drops the response if a stream has begun."""
         preflight = self._origins.preflight(exchange)
@@ -193,7 +199,7 @@ class Api:
         headers = _JSON_HEADERS | self._origins.headers_for(exchange.headers)
         where, wrote, keyed = "", False, False
         try:
-            if isinstance(self.system, ActorSystem) and self.system.is_running:
+            if isinstance(self.system, ActorSystem) and self.system.is_running and not self._is_admitted():
                 await self.system.admit(transport=exchange.transport)
             try:
                 route, id = self._find(exchange)

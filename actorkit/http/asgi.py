@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote
 from actorkit._util.life_cycle import Phase
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.client import Client
+from actorkit.http.current import serving_node
 from actorkit.http.exchange import LIST_HEADERS, POLL_S, Exchange, Response
 from actorkit.node import ActorSystem
 
@@ -144,10 +145,13 @@ class _AsgiExchange:
 
 
 def _is_server_stopping() -> bool:
-    """Return whether uvicorn is stopping. ASGI announces a shutdown only after the last response has ended.
+    """Return whether the node or uvicorn is stopping. ASGI announces a shutdown only after the last response.
 
     In the main thread, uvicorn's signal handler is a method of its ``Server``, which has the flag ``should_exit``.
     """
+    node = serving_node.get()
+    if node is not None:
+        return node.is_stopping
     server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
     return getattr(server, "should_exit", False)
 

@@ -13,11 +13,12 @@ from pathlib import Path
 import aiohttp
 import pytest
 from click.testing import CliRunner
+from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit.cli.api_server import ApiServer
 from actorkit.cli.main import main
-from actorkit.cli.node import _serve
+from actorkit.cli.node import _serve, _warn_of_other_systems
 from actorkit.cli.serving import CommandSystem, Lifetime
 from actorkit.operations.readiness import Readiness
 from actorkit.remoting.security import host_and_port
@@ -130,12 +131,14 @@ async def test_a_request_is_served_if_its_connection_was_accepted_before_the_sto
     ("arguments", "expected"),
     [
         (["--api", MODULE], "MODULE:NAME"),
-        (["--api", f"{MODULE}:missing"], "no function named 'missing'"),
+        (["--api", f"{MODULE}:missing"], "no function or application named 'missing'"),
         (["--api", f"{MODULE}:api_of_nothing"], "def api(system)"),
         (["--api", f"{MODULE}:api_of_another_system"], "no Api of the system"),
         (["--api", f"{MODULE}:api", "--http", "8080"], "host:port"),
         (["--api", f"{MODULE}:api", "--http", "TAKEN"], "Address already in use"),
         (["--http", "127.0.0.1:0"], "--api"),
+        (["--body-max-bytes", "10"], "--api"),
+        (["--api", f"{MODULE}:api", "--root-path", "shop"], "begins with a slash"),
         (["--task", f"{MODULE}:missing"], "Check --task"),
         (["--task", f"{MODULE}:api"], "consume(system, fence)"),
         (["--task", f"{MODULE}:api", "--task", f"{MODULE}:api"], "--task NAME="),
@@ -155,6 +158,14 @@ def test_a_mistake_ends_the_command_before_the_journal_is_opened(tmp_path, monke
     assert result.exit_code in (1, 2)
     assert expected in result.stderr
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_module_with_a_system_of_its_own_gets_a_warning(monkeypatch):
+    with capture_logs() as logs:
+        _warn_of_other_systems(MODULE)
+        monkeypatch.setattr(cart_api, "system", ActorSystem(), raising=False)
+        _warn_of_other_systems(MODULE)
+    assert [line["variable"] for line in logs] == [f"{MODULE}.system"]
 
 
 @pytest.mark.slow

@@ -1,0 +1,214 @@
+"""Runs a user's aiohttp application under the rules of a ``Host``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context, copy_context
+from typing import Final
+
+from aiohttp import web
+
+from actorkit._util.tasks import Tasks, log_crash
+from actorkit.http.current import serving_node
+from actorkit.http.failures import encode_problem, log_failure
+from actorkit.http.hosting.host import (
+    ANSWERED,
+    IDLE_MAX_S,
+    REQUESTS_END_S,
+    RESTARTING,
+    Host,
+    StartFailed,
+    close_code,
+    close_reason,
+    problem_in_route,
+    too_large,
+)
+from actorkit.http.hosting.server_log import forward_log
+from actorkit.http.streams import EVENT_STREAM
+from actorkit.logs import get_logger
+from actorkit.problems import Problem
+
+_log = get_logger("actorkit.http")
+
+_CLOSE_MAX_S: Final = 1.0
+"""The time that a WebSocket's client gets to confirm the close."""
+
+
+class _SlowBody(TimeoutError):
+    """aiohttp reads the rest of a body after the response, and logs any other error that it meets there."""
+
+
+class _Visit:
+    """What the server knows of one request."""
+
+    def __init__(self, request: web.Request, host: Host) -> None:
+        self._request = request
+        self._host = host
+        self._timer: asyncio.TimerHandle | None = None
+        self.response: web.StreamResponse | None = None
+        """The response whose headers were sent."""
+
+    def time_body(self) -> None:
+        if not self._request.content.is_eof():
+            self._timer = asyncio.get_running_loop().call_later(self._host.body_timeout_s, self._check_body)
+
+    def _check_body(self) -> None:
+        transport = self._request.transport
+        if transport is None or self._request.content.is_eof():
+            return
+        if transport.is_reading():
+            self._request.content.set_exception(_SlowBody())
+        else:
+            self.time_body()  # The buffer is full, so the client waits for the handler.
+
+    def end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+_VISIT: Final = web.RequestKey("actorkit.visit", _Visit)
+
+
+class AiohttpServer:
+    def __init__(self, app: web.Application, host: Host) -> None:
+        self._host = host
+        self._websockets: set[web.WebSocketResponse] = set()
+        self._running = Tasks("actorkit.http", log_crash)
+        self._startup_context = Context()
+        self._startup_ended = asyncio.Event()
+        self._must_stop = asyncio.Event()
+
+        @web.middleware
+        async def guard(
+            request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+        ) -> web.StreamResponse:
+            # aiohttp promises that handlers see the context variables of the start-up.
+            for variable, value in self._startup_context.items():
+                variable.set(value)
+            with host.request():
+                return await self._serve(request, handler)
+
+        # As the outermost middleware, it refuses a request cheaply, and gets only the errors that nothing has handled.
+        app.middlewares.insert(0, guard)
+        app.on_response_prepare.append(self._note_response)
+        app.on_shutdown.append(self._close_websockets)
+        # The host ends the requests before this timeout.
+        self._runner = web.AppRunner(
+            app, access_log=None, keepalive_timeout=IDLE_MAX_S, shutdown_timeout=REQUESTS_END_S + 1
+        )
+
+    async def start(self) -> Callable[[], asyncio.BaseProtocol]:
+        forward_log("aiohttp.server")
+        self._running.begin(self._run())
+        await self._startup_ended.wait()
+        if self._runner.server is None:
+            raise StartFailed
+        return self._runner.server
+
+    async def _run(self) -> None:
+        """Start and end the application in one task, as ``web.run_app`` does. A task group needs that."""
+        serving_node.set(self._host)
+        try:
+            await self._runner.setup()
+            self._startup_context = copy_context()
+            self._startup_ended.set()
+            await self._must_stop.wait()
+        except Exception as error:  # noqa: BLE001 - ``start`` reports the failure
+            _log.error("http.server_error", text="Application startup failed.", exc_info=error)
+        finally:
+            self._startup_ended.set()
+            try:
+                await self._runner.cleanup()
+            except Exception as error:  # noqa: BLE001 - the node must still stop
+                _log.error("http.server_error", text="Application shutdown failed.", exc_info=error)
+
+    async def stop(self) -> None:
+        self._must_stop.set()
+        if not self._startup_ended.is_set():
+            self._running.cancel()
+        await self._host.stop(self._running, self._abort_connections)
+
+    def _abort_connections(self) -> None:
+        if self._runner.server is None:
+            return
+        for connection in self._runner.server.connections:
+            if connection.transport is not None:
+                connection.transport.abort()
+
+    async def _serve(
+        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        visit = _Visit(request, self._host)
+        request[_VISIT] = visit
+        max_bytes = self._host.body_max_bytes(request.client_max_size)
+        if max_bytes != request.client_max_size:
+            request = request.clone(client_max_size=max_bytes)
+        try:
+            # For aiohttp, a limit of 0 is no limit.
+            if 0 < max_bytes < (request.content_length or 0):
+                raise too_large(max_bytes)
+            await self._host.admit(request.transport, is_stream=_is_stream(request))
+            visit.time_body()
+            return await handler(request)
+        except _SlowBody:
+            return await _answer(self._host.too_slow(), request, visit.response)
+        except ANSWERED as error:
+            return await _answer(error, request, visit.response)
+        except ConnectionError:
+            if request.transport is not None and not request.transport.is_closing():
+                raise
+            return web.Response(status=400)  # The client has left, which is no error of the application.
+        finally:
+            visit.end()
+            if isinstance(visit.response, web.WebSocketResponse):
+                self._websockets.discard(visit.response)
+
+    async def _note_response(self, request: web.Request, response: web.StreamResponse) -> None:
+        visit = request.get(_VISIT)
+        if visit is None:
+            return  # aiohttp has answered before any middleware.
+        visit.response = response
+        if isinstance(response, web.WebSocketResponse):
+            self._websockets.add(response)
+
+    async def _close_websockets(self, _: web.Application) -> None:
+        await asyncio.gather(*(_close(each, RESTARTING, "") for each in self._websockets if each.prepared))
+
+
+def _is_stream(request: web.Request) -> bool:
+    headers = request.headers
+    return headers.get("Upgrade", "").lower() == "websocket" or EVENT_STREAM in headers.get("Accept", "")
+
+
+async def _answer(error: Exception, request: web.Request, begun: web.StreamResponse | None) -> web.StreamResponse:
+    resource = request.match_info.route.resource
+    where = request.method
+    if resource is not None:
+        where += f" {resource.canonical}"
+    if begun is None:
+        return _response(problem_in_route(error, where), where)
+    if isinstance(begun, web.WebSocketResponse):
+        problem = problem_in_route(error, where)
+        await _close(begun, close_code(problem), close_reason(problem))
+        return begun
+    # The status has been sent, so only a broken connection can tell the client.
+    log_failure(where, error)
+    if request.transport is not None:
+        request.transport.close()
+    return begun
+
+
+def _response(problem: Problem, where: str) -> web.Response:
+    headers = problem.headers | {"Content-Type": problem.media_type}
+    response = web.Response(status=problem.status, headers=headers, body=encode_problem(problem, where))
+    if headers.get("Connection") == "close":
+        response.force_close()
+    return response
+
+
+async def _close(websocket: web.WebSocketResponse, code: int, reason: str) -> None:
+    with suppress(OSError):
+        async with asyncio.timeout(_CLOSE_MAX_S):
+            await websocket.close(code=code, message=reason.encode())

@@ -1,0 +1,155 @@
+"""Applies the rules of a ``Host`` to one request of an ASGI application."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeAlias
+
+from actorkit.http.asgi import Message, Receive, Send
+from actorkit.http.failures import encode_problem, log_failure
+from actorkit.http.hosting.host import ANSWERED, Host, close_code, close_reason, problem_in_route, too_large
+from actorkit.http.streams import EVENT_STREAM
+from actorkit.problems import Problem
+
+Application: TypeAlias = Callable[[Message, Receive, Send], Awaitable[None]]
+
+_EVENT_STREAM: Final = EVENT_STREAM.encode()
+
+
+class GuardedRequest:
+    """An HTTP request or a WebSocket, between the server and the application."""
+
+    def __init__(self, host: Host, transport: asyncio.Transport, scope: Message, receive: Receive, send: Send) -> None:
+        self._host = host
+        self._transport = transport
+        self._scope = scope
+        self._server_receive = receive
+        self._server_send = send
+        self._is_websocket = scope["type"] == "websocket"
+        self._has_more_body = not self._is_websocket
+        self._left_bytes = host.body_max_bytes()
+        self._left_s = host.body_timeout_s
+        self._last_sent = ""
+        """The type of the last message that the application has sent."""
+        self._is_refused = False
+        """True if the body has broken a limit. The application is then told that the client has left."""
+        self._has_left = False
+
+    async def serve(self, app: Application) -> None:
+        with self._host.request():
+            try:
+                await self._admit()
+                await app(self._scope, self._receive, self._send)
+            except asyncio.CancelledError:
+                if not self._host.has_cut_off:
+                    raise
+            except ANSWERED as error:
+                await self._answer(error)
+            except Exception as error:
+                if not self._is_departure(error):
+                    raise
+
+    def _is_departure(self, error: Exception) -> bool:
+        """Return whether an error only says that the client has left. Starlette raises such errors in routes."""
+        has_left = self._has_left or self._is_refused or self._transport.is_closing()
+        return has_left and type(error).__name__.endswith("Disconnect")
+
+    async def _admit(self) -> None:
+        is_stream = self._is_websocket
+        for name, value in self._scope["headers"]:
+            if name == b"accept" and _EVENT_STREAM in value:
+                is_stream = True
+            elif name == b"content-length" and value.isdigit() and int(value) > self._left_bytes:
+                raise too_large(self._left_bytes)
+        await self._host.admit(self._transport, is_stream=is_stream)
+
+    async def _receive(self) -> Message:
+        if self._is_refused:
+            return {"type": "http.disconnect"}
+        if self._has_more_body:
+            message = await self._receive_body()
+        else:
+            message = await self._server_receive()
+        if message["type"].endswith(".disconnect"):
+            self._has_left = True
+        return message
+
+    async def _receive_body(self) -> Message:
+        """Count the bytes, and the time spent waiting for them. A handler that reads slowly uses up no time."""
+        loop = asyncio.get_running_loop()
+        begun_s = loop.time()
+        try:
+            async with asyncio.timeout(self._left_s):
+                message = await self._server_receive()
+        except TimeoutError:
+            return await self._refuse(self._host.too_slow())
+        self._left_s -= loop.time() - begun_s
+        self._left_bytes -= len(message.get("body", b""))
+        if self._left_bytes < 0:
+            return await self._refuse(too_large(self._host.body_max_bytes()))
+        self._has_more_body = message.get("more_body", False)
+        return message
+
+    async def _refuse(self, problem: Problem) -> Message:
+        """Answer in the application's place. FastAPI would turn an exception from ``receive`` into status 400."""
+        self._is_refused = True
+        if self._last_sent:
+            self._transport.abort()
+            await asyncio.sleep(0)  # The server notices, and then expects no end of the response.
+        else:
+            await self._send_problem(problem)
+        return {"type": "http.disconnect"}
+
+    async def _send(self, message: Message) -> None:
+        if not self._is_refused:
+            self._last_sent = message["type"]
+            await self._server_send(message)
+
+    async def _answer(self, error: Exception) -> None:
+        where = route_of(self._scope)
+        if not self._last_sent and not self._is_refused:
+            await self._send_problem(problem_in_route(error, where))
+        elif self._last_sent in ("websocket.accept", "websocket.send"):
+            problem = problem_in_route(error, where)
+            if not self._has_left:
+                with suppress(OSError):
+                    close = {"type": "websocket.close", "code": close_code(problem), "reason": close_reason(problem)}
+                    await self._server_send(close)
+        else:
+            # The status has been sent, so only a broken connection can tell the client.
+            log_failure(where, error)
+            self._transport.close()
+
+    async def _send_problem(self, problem: Problem) -> None:
+        if any(name == b"expect" for name, _ in self._scope["headers"]):
+            # The client may never send its body, so its next request would be taken for that body.
+            problem = Problem(
+                problem.status,
+                problem.name,
+                problem.detail,
+                retryable=problem.retryable,
+                headers=problem.headers | {"Connection": "close"},
+                members=problem.members,
+            )
+        with suppress(OSError):  # The client has left.
+            await send_problem(problem, self._scope, self._server_send)
+
+
+def route_of(scope: Message) -> str:
+    """Name a request for the log, without its path, which may have a secret."""
+    template = getattr(scope.get("route"), "path", "")
+    return f"{scope.get('method', 'WebSocket')} {template}".strip()
+
+
+async def send_problem(problem: Problem, scope: Message, send: Send) -> None:
+    """Answer an HTTP request, or deny a WebSocket's handshake."""
+    kind = "http.response"
+    if scope["type"] == "websocket":
+        kind = "websocket.http.response"
+    body = encode_problem(problem, route_of(scope))
+    headers = problem.headers | {"Content-Type": problem.media_type, "Content-Length": str(len(body))}
+    encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
+    await send({"type": f"{kind}.start", "status": problem.status, "headers": encoded})
+    await send({"type": f"{kind}.body", "body": body})

@@ -1,0 +1,168 @@
+"""The rules for the requests of a user's application, whichever server runs it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple, Protocol
+
+from actorkit._util.tasks import Tasks
+from actorkit.errors import ActorkitError
+from actorkit.http.current import ServingNode, serving_node
+from actorkit.http.failures import problem_of
+from actorkit.http.file_budget import FileBudget
+from actorkit.logs import get_logger
+from actorkit.node import ActorSystem
+from actorkit.problems import Problem
+from actorkit.write_tokens import Block, Record, current_block
+
+_log = get_logger("actorkit.http")
+
+BODY_MAX_BYTES: Final = 1 << 20
+BODY_TIMEOUT_S: Final = 10.0
+IDLE_MAX_S: Final = 75.0
+REQUESTS_END_S: Final = 5.0
+"""The time that a stopping node gives the requests in progress."""
+CLEANUP_MAX_S: Final = 10.0
+"""The time that it then gives the application's clean-up."""
+ANSWERED: Final = (ActorkitError, Problem)
+"""The errors that become problem responses. The framework answers any other."""
+RESTARTING: Final = 1012
+"""The WebSocket close code of a server that stops."""
+
+_IN_PART: Final = "A part of the request may have been executed. Check the current state before you retry it."
+
+
+class StartFailed(Exception):
+    """The application's own start-up has failed. The log has the traceback."""
+
+
+class Server(Protocol):
+    """A web server without a listening socket."""
+
+    async def start(self) -> Callable[[], asyncio.BaseProtocol]:
+        """Start the application, and return the factory of its connections' protocols. Raises ``StartFailed``."""
+        ...
+
+    async def stop(self) -> None:
+        """End the requests, and then the application. It may follow a start that has failed or was cancelled."""
+        ...
+
+
+class HostOptions(NamedTuple):
+    """The options of ``actorkit node`` for an application. ``None`` stands for one that was not given."""
+
+    body_max_bytes: int | None = None
+    body_timeout_s: float | None = None
+    root_path: str | None = None
+
+    def first_given(self) -> str | None:
+        for name, value in self._asdict().items():
+            if value is not None:
+                return name
+        return None
+
+
+class Host(ServingNode):
+    """Admits the requests of one application, converts their errors, and ends them when the node stops."""
+
+    def __init__(self, system: ActorSystem, options: HostOptions) -> None:
+        super().__init__(system)
+        self._body_max_bytes = options.body_max_bytes
+        self.body_timeout_s = options.body_timeout_s or BODY_TIMEOUT_S
+        self.root_path = (options.root_path or "").rstrip("/")
+        self.has_cut_off = False
+        """True once the stop has cancelled the remaining requests."""
+        self._files = FileBudget()
+        self._requests: set[asyncio.Task[Any]] = set()
+        self._streams: set[asyncio.Task[Any]] = set()
+
+    def body_max_bytes(self, default: int = BODY_MAX_BYTES) -> int:
+        return self._body_max_bytes or default
+
+    @contextmanager
+    def request(self) -> Generator[None]:
+        """Make the present task a request. Each request has a task and a context of its own."""
+        task = _this_task()
+        block = Block(Record(), None)
+        serving_node.set(self)
+        current_block.set(block)
+        self._requests.add(task)
+        try:
+            yield
+        finally:
+            block.record = None
+            self._requests.discard(task)
+            self._streams.discard(task)
+
+    async def admit(self, transport: asyncio.BaseTransport | None, *, is_stream: bool) -> None:
+        """Wait until the node has time for the request, or raise one of ``ANSWERED``."""
+        await self.system.admit(transport=transport)
+        if not is_stream:
+            return
+        if not self._files.admits_stream(len(self._streams)):
+            # An idle connection would keep its file.
+            headers = {"Retry-After": "1", "Connection": "close"}
+            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers=headers)
+        self._streams.add(_this_task())
+
+    def too_slow(self) -> Problem:
+        detail = f"The whole body did not arrive within {self.body_timeout_s:g} s."
+        return Problem(408, "request-timeout", detail, headers={"Connection": "close"})
+
+    async def stop(self, server: Tasks, abort_connections: Callable[[], None]) -> None:
+        """Wait for a server that was told to stop, and bound its waits for the requests and for the application."""
+        self.is_stopping = True
+        if not await server.wait(REQUESTS_END_S):
+            return
+        if self._requests:
+            _log.warning("http.requests_cut_off", requests=len(self._requests), waited_s=REQUESTS_END_S)
+        # The connections go first, so that no client takes a cancelled response for a complete one.
+        abort_connections()
+        await asyncio.sleep(0)
+        self.has_cut_off = True
+        for request in self._requests:
+            request.cancel()
+        if await server.wait(CLEANUP_MAX_S):
+            _log.warning("http.cleanup_cut_off", waited_s=CLEANUP_MAX_S)
+            server.cancel()
+
+
+def too_large(max_bytes: int) -> Problem:
+    return Problem(413, "request-too-large", f"The body has more than {max_bytes:,} bytes.")
+
+
+def problem_in_route(error: Exception, where: str) -> Problem:
+    """Convert an error that has escaped from the present request's route, and log an unexpected one.
+
+    A route may make several calls. The error of one call says nothing about the others, so "not executed, send it
+    again" is true only if none of them can have written.
+    """
+    problem = problem_of(error, where, {}, wrote=True, keyed=False)
+    if isinstance(error, Problem) or not problem.retryable:
+        return problem
+    block = current_block.get()
+    if block is not None and any(record.may_have_written for record in block.records()):
+        return Problem(504, "outcome-unknown", _IN_PART)
+    return problem
+
+
+def close_code(problem: Problem) -> int:
+    """Return the code with which a problem closes an open WebSocket. See RFC 6455, 7.4, and IANA's registry."""
+    if problem.retryable:
+        return 1013  # try again later
+    if problem.status < 500:
+        return 1008  # policy violation
+    return 1011  # internal error
+
+
+def close_reason(problem: Problem) -> str:
+    """Return as much of the problem's name as a close frame holds."""
+    return problem.name.encode(errors="replace")[:123].decode(errors="ignore")
+
+
+def _this_task() -> asyncio.Task[Any]:
+    task = asyncio.current_task()
+    assert task is not None
+    return task

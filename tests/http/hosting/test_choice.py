@@ -1,0 +1,111 @@
+"""What ``actorkit node --api`` takes, and what it says of the rest."""
+
+import sys
+
+import click
+import pytest
+from aiohttp import web
+
+from actorkit.cli.api_server import ApiServer
+from actorkit.errors import ConfigurationError
+from actorkit.http import current_system
+from actorkit.http.hosting.host import HostOptions
+from tests.http.hosting.applications import Item, api_of, served
+
+
+async def bare_asgi(scope, receive, send):
+    assert scope["type"] == "http"  # It has no lifespan, like Django.
+    stock = await current_system().get(Item, "tea").add(int(scope["path"].rpartition("/")[2]))
+    await send({"type": "http.response.start", "status": 200, "headers": []})
+    await send({"type": "http.response.body", "body": b"%d" % stock})
+
+
+def aiohttp_of(system):
+    async def add(request):
+        item = system.get(Item, request.match_info["id"])
+        return web.json_response(await item.add(int(request.match_info["units"])))
+
+    app = web.Application()
+    app.router.add_post("/stock/add/{id}/{units}", add)
+    return app
+
+
+class Middleware:
+    async def __call__(self, *arguments):
+        await bare_asgi(*arguments)
+
+
+@pytest.mark.parametrize(
+    "named",
+    [
+        aiohttp_of,
+        pytest.param(bare_asgi, marks=pytest.mark.thorough),
+        pytest.param(lambda system: bare_asgi, marks=pytest.mark.thorough),
+        pytest.param(Middleware(), marks=pytest.mark.thorough),
+    ],
+)
+async def test_a_node_serves_a_route_that_a_specification_fixes(system, named):
+    async with served(named, system) as node:
+        async with node.http.post("/stock/add/tea/5") as response:
+            assert await response.text() == "5"
+        async with node.http.post("/stock/add/tea/-6") as response:
+            assert response.status == 409
+
+
+@pytest.mark.thorough
+@pytest.mark.dependency("uvicorn", "websockets")
+async def test_the_extra_serves_websockets(system):
+    async def greet(scope, receive, send):
+        assert (await receive())["type"] == "websocket.connect"
+        await send({"type": "websocket.accept"})
+        await send({"type": "websocket.send", "text": current_system().node.name})
+        await receive()
+
+    async with served(greet, system) as node, node.http.ws_connect("/") as websocket:
+        assert await websocket.receive_str() == system.node.name
+
+
+async def made_later(system):
+    return api_of(system)
+
+
+@pytest.mark.parametrize(
+    ("named", "expected"),
+    [
+        (lambda system: None, "NoneType"),
+        (lambda system: Middleware, "def api(system)"),
+        (made_later, "a plain function"),
+        (lambda environ, start_response: [], "WSGI"),
+    ],
+)
+async def test_anything_else_is_refused_with_the_forms_that_work(system, named, expected):
+    with pytest.raises(click.ClickException) as refused:
+        ApiServer(named, system)
+    assert expected in refused.value.message
+    assert "aiohttp or ASGI application" in refused.value.message
+
+
+async def test_options_that_would_have_no_effect_are_refused(system):
+    with pytest.raises(click.ClickException, match="ApiSettings"):
+        ApiServer(api_of, system, HostOptions(body_max_bytes=10))
+    with pytest.raises(click.ClickException, match="add_subapp"):
+        ApiServer(aiohttp_of, system, HostOptions(root_path="/shop"))
+
+
+async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):
+    monkeypatch.setitem(sys.modules, "uvicorn", None)
+    ApiServer(aiohttp_of, system)
+    with pytest.raises(click.ClickException, match=r"pip install uvicorn websockets.*\[asgi\]"):
+        ApiServer(bare_asgi, system)
+
+
+@pytest.mark.thorough
+async def test_an_old_uvicorn_is_named(system, monkeypatch):
+    monkeypatch.setattr("uvicorn.__version__", "0.30.6")
+    with pytest.raises(click.ClickException, match=r"0\.30\.6.*--upgrade"):
+        ApiServer(bare_asgi, system)
+
+
+def test_there_is_no_current_system_outside_an_application():
+    with pytest.raises(ConfigurationError, match=r"def api\(system\)"):
+        current_system()

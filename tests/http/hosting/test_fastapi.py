@@ -1,0 +1,66 @@
+"""A FastAPI application keeps its own handlers, middleware and settings under a node."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+from fastapi import FastAPI, Request
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.responses import PlainTextResponse
+
+from actorkit import Rejected
+from actorkit.http import WriteTokenCookie
+from tests.http.hosting.applications import ERRORS, served, with_fastapi
+
+pytestmark = pytest.mark.thorough
+
+ORIGIN = "https://shop.example.com"
+
+
+async def test_an_own_exception_handler_goes_first(system, shop):
+    app = with_fastapi(shop, system)
+    app.add_exception_handler(Rejected, lambda request, error: PlainTextResponse(error.reason, 400))
+    app.add_exception_handler(Exception, lambda request, error: PlainTextResponse("sorry", 599))
+    async with served(app, system) as node:
+        for error, status in {"rejected": 400, "overloaded": 429, "bug": 599}.items():
+            async with node.http.post(f"/fail/{error}") as response:
+                assert response.status == status
+
+
+async def test_a_problem_passes_the_middleware_of_a_wrapped_and_mounted_application(system, shop, logs):
+    app = FastAPI()
+    app.mount("/v1", with_fastapi(shop, system))
+    app.add_middleware(CORSMiddleware, allow_origins=[ORIGIN])
+
+    @app.middleware("http")
+    async def sign_in(request, call_next):
+        if "fail" in request.query_params:
+            raise ERRORS["unavailable"]()
+        return await call_next(request)
+
+    async with served(WriteTokenCookie(app), system) as node:
+        async with node.http.post("/v1/stock/add/tea/-1", headers={"Origin": ORIGIN}) as response:
+            assert response.status == 409
+            assert response.headers["Access-Control-Allow-Origin"] == ORIGIN
+        async with node.http.post("/v1/stock/add/tea/1") as response:
+            assert "actorkit-writes" in response.cookies
+        async with node.http.post("/v1/stock/add/tea/1?fail") as response:
+            assert response.status == 503
+    assert [line for line in logs if line["log_level"] == "error"] == []
+
+
+@pytest.mark.parametrize(("trusted", "client"), [("127.0.0.1", "192.0.2.1"), ("192.0.2.9", "127.0.0.1")])
+async def test_state_root_path_and_proxy_headers_work_as_under_uvicorn(system, monkeypatch, trusted, client):
+    @asynccontextmanager
+    async def lifespan(app):
+        yield {"currency": "EUR"}
+
+    app = FastAPI(lifespan=lifespan)
+
+    @app.get("/me")
+    async def me(request: Request):
+        return {"state": request.scope["state"], "client": request.client.host, "url": request.url_for("me").path}
+
+    monkeypatch.setenv("FORWARDED_ALLOW_IPS", trusted)
+    headers = {"X-Forwarded-For": "192.0.2.1"}
+    async with served(app, system, root_path="/shop/") as node, node.http.get("/me", headers=headers) as response:
+        assert await response.json() == {"state": {"currency": "EUR"}, "client": client, "url": "/shop/me"}
