@@ -32,6 +32,7 @@ from actorkit.problems import Problem
 
 _log = get_logger("actorkit.http")
 
+_POLL_S: Final = 0.02
 _CLOSE_MAX_S: Final = 1.0
 """The time that a WebSocket's client gets to confirm the close."""
 
@@ -50,8 +51,12 @@ class _Visit:
         self.response: web.StreamResponse | None = None
         """The response whose headers were sent."""
 
+    @property
+    def awaits_body(self) -> bool:
+        return self._request.transport is not None and not self._request.content.is_eof()
+
     def time_body(self) -> None:
-        if not self._request.content.is_eof():
+        if self.awaits_body:
             self._timer = asyncio.get_running_loop().call_later(self._host.body_timeout_s, self._check_body)
 
     def _check_body(self) -> None:
@@ -74,7 +79,7 @@ _VISIT: Final = web.RequestKey("actorkit.visit", _Visit)
 class AiohttpServer:
     def __init__(self, app: web.Application, host: Host) -> None:
         self._host = host
-        self._websockets: set[web.WebSocketResponse] = set()
+        self._visits: set[_Visit] = set()
         self._running = Tasks("actorkit.http", log_crash)
         self._startup_context = Context()
         self._startup_ended = asyncio.Event()
@@ -115,6 +120,9 @@ class AiohttpServer:
             self._startup_context = copy_context()
             self._startup_ended.set()
             await self._must_stop.wait()
+            # A stopping aiohttp reads nothing more, not even the rest of a body. The host bounds this wait.
+            while any(visit.awaits_body for visit in self._visits):
+                await asyncio.sleep(_POLL_S)
         except Exception as error:  # noqa: BLE001 - ``start`` reports the failure
             _log.error("http.server_error", text="Application startup failed.", exc_info=error)
         finally:
@@ -145,6 +153,7 @@ class AiohttpServer:
         max_bytes = self._host.body_max_bytes(request.client_max_size)
         if max_bytes != request.client_max_size:
             request = request.clone(client_max_size=max_bytes)
+        self._visits.add(visit)
         try:
             # For aiohttp, a limit of 0 is no limit.
             if 0 < max_bytes < (request.content_length or 0):
@@ -162,19 +171,17 @@ class AiohttpServer:
             return web.Response(status=400)  # The client has left, which is no error of the application.
         finally:
             visit.end()
-            if isinstance(visit.response, web.WebSocketResponse):
-                self._websockets.discard(visit.response)
+            self._visits.remove(visit)
 
     async def _note_response(self, request: web.Request, response: web.StreamResponse) -> None:
         visit = request.get(_VISIT)
-        if visit is None:
-            return  # aiohttp has answered before any middleware.
-        visit.response = response
-        if isinstance(response, web.WebSocketResponse):
-            self._websockets.add(response)
+        if visit is not None:  # aiohttp may answer before any middleware.
+            visit.response = response
 
     async def _close_websockets(self, _: web.Application) -> None:
-        await asyncio.gather(*(_close(each, RESTARTING, "") for each in self._websockets if each.prepared))
+        responses = [visit.response for visit in self._visits]
+        websockets = [each for each in responses if isinstance(each, web.WebSocketResponse) and each.prepared]
+        await asyncio.gather(*(_close(each, RESTARTING, "") for each in websockets))
 
 
 def _is_stream(request: web.Request) -> bool:

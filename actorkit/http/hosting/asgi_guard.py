@@ -11,9 +11,12 @@ from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.failures import encode_problem, log_failure
 from actorkit.http.hosting.host import ANSWERED, Host, close_code, close_reason, problem_in_route, too_large
 from actorkit.http.streams import EVENT_STREAM
+from actorkit.logs import get_logger
 from actorkit.problems import Problem
 
 Application: TypeAlias = Callable[[Message, Receive, Send], Awaitable[None]]
+
+_log = get_logger("actorkit.http")
 
 _EVENT_STREAM: Final = EVENT_STREAM.encode()
 
@@ -33,6 +36,8 @@ class GuardedRequest:
         self._left_s = host.body_timeout_s
         self._last_sent = ""
         """The type of the last message that the application has sent."""
+        self._is_complete = False
+        """True once the application has sent a whole HTTP response."""
         self._is_refused = False
         """True if the body has broken a limit. The application is then told that the client has left."""
         self._has_left = False
@@ -48,8 +53,12 @@ class GuardedRequest:
             except ANSWERED as error:
                 await self._answer(error)
             except Exception as error:
-                if not self._is_departure(error):
+                if self._is_departure(error):
+                    return
+                if not self._is_complete:
                     raise
+                # uvicorn would close the connection unannounced, and so fail the client's next request.
+                _log.error("http.server_error", text=f"Exception in {route_of(self._scope)}", exc_info=error)
 
     def _is_departure(self, error: Exception) -> bool:
         """Return whether an error only says that the client has left. Starlette raises such errors in routes."""
@@ -103,9 +112,12 @@ class GuardedRequest:
         return {"type": "http.disconnect"}
 
     async def _send(self, message: Message) -> None:
-        if not self._is_refused:
-            self._last_sent = message["type"]
-            await self._server_send(message)
+        if self._is_refused:
+            return
+        self._last_sent = message["type"]
+        await self._server_send(message)
+        if self._last_sent == "http.response.body" and not message.get("more_body"):
+            self._is_complete = True
 
     async def _answer(self, error: Exception) -> None:
         where = route_of(self._scope)
@@ -118,9 +130,10 @@ class GuardedRequest:
                     close = {"type": "websocket.close", "code": close_code(problem), "reason": close_reason(problem)}
                     await self._server_send(close)
         else:
-            # The status has been sent, so only a broken connection can tell the client.
             log_failure(where, error)
-            self._transport.close()
+            if not self._is_complete:
+                # The status has been sent, so only a broken connection can tell the client.
+                self._transport.close()
 
     async def _send_problem(self, problem: Problem) -> None:
         if any(name == b"expect" for name, _ in self._scope["headers"]):

@@ -1,6 +1,7 @@
 """A FastAPI application keeps its own handlers, middleware and settings under a node."""
 
-from contextlib import asynccontextmanager
+import asyncio
+from contextlib import asynccontextmanager, closing
 
 import pytest
 from fastapi import FastAPI, Request
@@ -9,6 +10,7 @@ from fastapi.responses import PlainTextResponse
 
 from actorkit import Rejected
 from actorkit.http import WriteTokenCookie
+from actorkit.remoting.security import host_and_port
 from tests.http.hosting.applications import ERRORS, served, with_fastapi
 
 pytestmark = pytest.mark.thorough
@@ -64,3 +66,13 @@ async def test_state_root_path_and_proxy_headers_work_as_under_uvicorn(system, m
     headers = {"X-Forwarded-For": "192.0.2.1"}
     async with served(app, system, root_path="/shop/") as node, node.http.get("/me", headers=headers) as response:
         assert await response.json() == {"state": {"currency": "EUR"}, "client": client, "url": "/shop/me"}
+
+
+async def test_a_bug_in_a_route_does_not_fail_the_next_request_on_its_connection(system, shop):
+    async with served(with_fastapi(shop, system), system) as node:
+        reader, writer = await asyncio.open_connection(*host_and_port(node.address))
+        with closing(writer):
+            writer.write(b"POST /fail/bug HTTP/1.1\r\nHost: a\r\n\r\n")
+            await reader.readuntil(b"\r\n\r\nInternal Server Error")
+            writer.write(b"POST /stock/add/tea/1 HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"

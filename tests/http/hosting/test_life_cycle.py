@@ -12,6 +12,7 @@ from aiohttp import web
 
 from actorkit.cli.api_server import ApiServer
 from actorkit.cli.node import _start_server
+from actorkit.http.hosting.host import Host
 from tests.http.hosting.applications import served, with_aiohttp, with_fastapi
 from tests.support.waiting import PATIENCE_S, until
 
@@ -45,6 +46,26 @@ async def test_a_stop_ends_sockets_and_api_streams_and_waits_for_requests(app, s
             assert await response.json() == 1
     assert shop.happened == ["opened 1", "waits", "closed 2"]
     assert events(logs) == []
+
+
+async def test_a_body_may_still_arrive_during_a_stop(app, system, monkeypatch):
+    hosts = []
+    admit = Host.admit
+
+    async def note_host(host, *arguments, **options):
+        hosts.append(host)
+        await admit(host, *arguments, **options)
+
+    async def body():
+        yield b"a"
+        await until(lambda: hosts)
+        node.stop()
+        await until(lambda: hosts[0].is_stopping)
+        yield b"b"
+
+    monkeypatch.setattr(Host, "admit", note_host)
+    async with served(app, system) as node, node.http.post("/size", data=body()) as response:
+        assert await response.json() == 2
 
 
 async def test_an_endless_stream_is_broken_off_before_the_clean_up(app, system, shop, logs, monkeypatch):
