@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import web
 
@@ -179,9 +179,8 @@ class AiohttpServer:
             visit.response = response
 
     async def _close_websockets(self, _: web.Application) -> None:
-        responses = [visit.response for visit in self._visits]
-        websockets = [each for each in responses if isinstance(each, web.WebSocketResponse) and each.prepared]
-        await asyncio.gather(*(_close(each, RESTARTING, "") for each in websockets))
+        begun = [visit.response for visit in self._visits if visit.response is not None]
+        await asyncio.gather(*(_close(each, RESTARTING, "") for each in begun if _is_open_websocket(each)))
 
 
 def _is_stream(request: web.Request) -> bool:
@@ -196,7 +195,7 @@ async def _answer(error: Exception, request: web.Request, begun: web.StreamRespo
         where += f" {resource.canonical}"
     if begun is None:
         return _response(problem_in_route(error, where), where)
-    if isinstance(begun, web.WebSocketResponse):
+    if _is_open_websocket(begun):
         problem = problem_in_route(error, where)
         await _close(begun, close_code(problem), close_reason(problem))
         return begun
@@ -215,7 +214,12 @@ def _response(problem: Problem, where: str) -> web.Response:
     return response
 
 
-async def _close(websocket: web.WebSocketResponse, code: int, reason: str) -> None:
+def _is_open_websocket(response: web.StreamResponse) -> bool:
+    return response.prepared and isinstance(response, web.WebSocketResponse)
+
+
+async def _close(response: web.StreamResponse, code: int, reason: str) -> None:
+    websocket = cast("web.WebSocketResponse", response)
     with suppress(OSError):
         async with asyncio.timeout(_CLOSE_MAX_S):
             await websocket.close(code=code, message=reason.encode())

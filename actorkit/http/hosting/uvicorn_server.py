@@ -57,7 +57,7 @@ class _Connection(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)
         self._connections.add(self)
         server = self._server
-        make_protocol: Callable[..., asyncio.Protocol] = server.config.http_protocol_class
+        make_protocol = cast("Callable[..., asyncio.Protocol]", server.config.http_protocol_class)
         state = server.lifespan.state | {_CONNECTION: self}
         protocol = make_protocol(config=server.config, server_state=server.server_state, app_state=state)
         transport.set_protocol(protocol)
