@@ -649,7 +649,7 @@ class ActorSystem:
         transact = Transact(
             self.region, self.get, function, args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
         )
-        return cast("T", await transact.run(self.members))
+        return cast("T", await transact.run())
 
     def runs(
         self,

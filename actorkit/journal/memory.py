@@ -42,6 +42,7 @@ from actorkit.journal.reading.removed_ids import MemoryIdPages
 from actorkit.journal.records import (
     ANY,
     DELETED_TYPE,
+    GUARD,
     OUTCOME_MAX_BYTES,
     UNDECIDED,
     Acquired,
@@ -575,7 +576,7 @@ class MemoryJournal:
             if promise.intent:
                 note = note_of_promise(append, promise)
                 self._notes[note[:5]] = note
-            elif promise.body:
+            elif promise.body != GUARD:
                 self._shards[promise.shard].promises[promise.stream] = promise.body
 
     async def read_promises(self, shards: Sequence[int], *, after: tuple[int, str], limit: int) -> list[Promise]:

@@ -36,6 +36,7 @@ from actorkit._util.deprecation import RemovedName, deprecated_names
 from actorkit.journal.parts import Appender, Features, Inbox, Leases, Log, Maintenance, Runs, Snapshots
 from actorkit.journal.records import (
     ANY,
+    GUARD,
     Acquired,
     Append,
     Appended,
@@ -76,6 +77,7 @@ from actorkit.journal.records import (
 
 __all__ = [
     "ANY",
+    "GUARD",
     "Acquired",
     "Append",
     "AppendResult",

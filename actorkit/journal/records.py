@@ -32,7 +32,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     payload_max_bytes: int
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
     checks_guards: bool = False
-    """True if the store knows a ``Promise`` with an empty body. Otherwise it never gets one."""
+    """True if the store knows a ``Promise`` whose body is ``GUARD``. Otherwise it never gets one."""
 
 
 Feature: TypeAlias = Literal[
@@ -166,6 +166,10 @@ class StreamOrigin(NamedTuple):
     """
 
 
+GUARD: Final = b"<guard>"
+"""The body of a promise that only guards a read. No encoded append has these bytes."""
+
+
 class Promise(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The append of another stream in a transaction. The store keeps it until that stream's owner has stored it."""
 
@@ -176,8 +180,7 @@ class Promise(msgspec.Struct, frozen=True, gc=False, array_like=True):
     body: bytes
     """The encoded append. The store reads only ``version_of``. ``payload_max_bytes`` does not apply to it.
 
-    If it is empty, the promise is a *guard* for a stream that was only read: the store checks its epoch, and keeps
-    nothing. See ``Capabilities.checks_guards``.
+    If it is ``GUARD``, the stream was only read: the store checks the epoch, and keeps nothing.
     """
     intent: int = 0
     """The number of the stream's intent, if the transaction is decided in another partition. See ``Crossings``."""

@@ -39,10 +39,13 @@ class RecordedTransact:
         self.services = system.region.services
 
     async def run(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], **options: Any) -> Any:
-        return await Transact(self, self._system.get, function, args, **options).run(self._system.members)
+        return await Transact(self, self._system.get, function, args, **options).run()
 
     def handler(self, entity_type: str, name: str) -> Handler:
         return self._system.region.handler(entity_type, name)
+
+    def owners_before(self, protocol: int) -> list[str]:
+        return self._system.region.owners_before(protocol)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         items: tuple[Item, ...] = call.args

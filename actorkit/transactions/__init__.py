@@ -3,9 +3,12 @@
 ``docs/explanation/transactions.md`` explains the protocol and why it is safe. Start with ``participant.py``.
 
 - ``api``: ``atomically``, which combines calls into one call.
+- ``transact``: runs a function that reads first, on top of such a call. ``function_run``: one run of that function.
+  ``checks``: its reads as requests. ``anchors``: its idempotency key.
 - ``coordinator``: runs a transaction for its caller. It chooses the order of the entities, and retries.
 - ``layouts``: chooses between full and compact records.
 - ``participant``: the protocol at one entity. ``work``: runs its handlers. ``rollback``: undoes them.
+- ``reader``: the protocol at an entity that is only read. ``hop_handlers``: chooses between the two.
 - ``hops``: the call that carries a transaction from one entity to the next, and its reply.
 - ``order``: the order of the entities, in which the busiest comes last. ``holds``: a node's held entities.
 - ``promises``: the appends of held entities, and their completion after a crash.

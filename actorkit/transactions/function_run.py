@@ -163,7 +163,7 @@ class FunctionRun:
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         name = f"{call.pid}.{call.handler.name}"
-        if call.handler.kind.writes and call.progress == "made" and call.handler.in_transactions:
+        if call.handler.kind.writes and call.handler.in_transactions:
             call.close()
             raise TypeError(
                 f"{name} is a command, which runs only at the commit and cannot be awaited. Pass it to tx.add(...), or "

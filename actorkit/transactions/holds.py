@@ -31,8 +31,6 @@ from typing import TYPE_CHECKING, Any, Final
 from actorkit._util.deadlines import TICKS_PER_S, Deadlines
 from actorkit.errors import Unavailable
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.groups import router_of
-from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Rank, Verdict
@@ -55,14 +53,6 @@ _PASSED_MAX: Final = 256
 _DOUBTED_MAX: Final = 1_000
 _CHAINED_MAX_S: Final = 0.1
 """The time in one turn of the loop for hops that follow each other at once. Heartbeats and other calls wait for it."""
-
-
-def can_guard(store: Store) -> bool:
-    """Return whether a transaction that writes may share the entities that it reads.
-
-    A partition cannot check the epoch of another's shard.
-    """
-    return store.capabilities.checks_guards and router_of(store) is None
 
 
 def queue_by_age(waiting: deque[Call[Any]], hop: Call[Any]) -> None:
@@ -143,7 +133,7 @@ class Holds:
     ) -> None:
         """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity would be delivered soon.
 
-        ``has_guards`` is the result of ``can_guard`` for the store.
+        ``has_guards`` is true if the store checks guards. One partition cannot check the epochs of another.
         """
         self._loop = loop
         self.begin = begin

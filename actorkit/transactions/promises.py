@@ -19,7 +19,7 @@ from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
-from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
+from actorkit.journal.records import GUARD, Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
 from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.records import decode_metadata, encode_metadata, with_transaction
 from actorkit.persistence.services import EntityServices
@@ -60,8 +60,8 @@ def committed(promises: Sequence[Promise], record: TransactionRecord, stamp: int
 
     A guard has no draft and no share, and stays as it is.
     """
-    result = [each for each in promises if not each.body]
-    for index, promise in enumerate([each for each in promises if each.body]):
+    result = [each for each in promises if each.body == GUARD]
+    for index, promise in enumerate([each for each in promises if each.body != GUARD]):
         body = _Body(msgspec.Raw(promise.body), encode_record(record_for(record, index)), stamp)
         result.append(replace(promise, body=_encode(body)))
     return tuple(result)

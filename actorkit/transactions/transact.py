@@ -14,10 +14,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from actorkit._util.backoff import backoff_s
-from actorkit.cluster.member import Member
 from actorkit.errors import CallError, DeclarationError, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, Handler
@@ -25,7 +24,6 @@ from actorkit.persistence.commands import Method
 from actorkit.persistence.failures import checked_rejection, unreadable_reply
 from actorkit.persistence.kinds import CHECKED_SNAPSHOT, CHECKED_TRANSACTION
 from actorkit.persistence.records import decode_outcome
-from actorkit.persistence.services import EntityServices
 from actorkit.remoting.handshake import Since
 from actorkit.transactions.anchors import Anchor, NotStored
 from actorkit.transactions.api import TRANSACTION_TYPE, Item, check_size
@@ -34,6 +32,9 @@ from actorkit.transactions.function_run import FunctionRun, Read, Reply, Transac
 from actorkit.transactions.hops import HOP_SIGNATURE, pid_of
 from actorkit.transactions.records import TransactionRecord
 from actorkit.write_tokens import current_block
+
+if TYPE_CHECKING:
+    from actorkit.persistence.services import EntityServices
 
 _BACKOFF_FIRST_S: Final = 0.004
 _BACKOFF_MAX_S: Final = 0.1
@@ -55,6 +56,8 @@ class Node(Protocol):
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]: ...
 
     def handler(self, entity_type: str, name: str) -> Handler: ...
+
+    def owners_before(self, protocol: int) -> list[str]: ...
 
 
 class Transact:
@@ -90,9 +93,9 @@ class Transact:
         self._deadline = self._loop.time() + (deadline_s or node.services.settings.deadline_default_s)
         self._unexplained = Counter[str]()
 
-    async def run(self, members: Sequence[Member]) -> Any:
-        """Run the function until its reads hold at the commit. ``members`` are those of the cluster."""
-        older = sorted(each.node.name for each in members if each.owns and each.protocol < Since.CHECKED_READS)
+    async def run(self) -> Any:
+        """Run the function until its reads hold at the commit."""
+        older = self._node.owners_before(Since.CHECKED_READS)
         if older:
             why = f"these nodes run actorkit 0.5.0 or older, which cannot check its reads: {', '.join(older[:5])}"
             raise Unavailable(self._name, f"{why}. Upgrade them first")
@@ -160,6 +163,7 @@ class Transact:
             if anchor is None:
                 return []
             return [anchor.for_error(raised)]
+        _check_is_value(result)
         calls = list(run.added)
         if isinstance(result, Reply):
             indexes = run.indexes_in(result)
@@ -231,6 +235,15 @@ class Transact:
                 "has the time or a random value, leave that out",
             )
         await asyncio.sleep(pause_s)
+
+
+def _check_is_value(result: object) -> None:
+    """Refuse a result that holds a call or a ``Reply``, which the caller would take for the reply."""
+    if isinstance(result, Call):
+        result.close()
+        raise TypeError("The function has returned a call. Await the query, or return tx.reply_of(call).")
+    if isinstance(result, tuple | list) and any(isinstance(each, Call | Reply) for each in result):
+        raise TypeError("The function has returned a call or a Reply among other values. Return tx.replies_of(...).")
 
 
 def _cover(record: TransactionRecord) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from actorkit._util.spans import tracing
 from actorkit.errors import CallError, HandlerFailed, Rejected, Unavailable
 from actorkit.journal.engine.checks import refusals
-from actorkit.journal.records import Append, Feature, Promise
+from actorkit.journal.records import GUARD, Append, Feature, Promise
 from actorkit.logs import here
 from actorkit.persistence.appends import append_of
 from actorkit.persistence.calls import NOWHERE, Call
@@ -153,7 +153,7 @@ class Work:
                 stops = tuple(each for each in stops if each.requests[0].index < hop.rejected)
             promises = ()
         elif has_only_guard:
-            promises = (*promises, Promise(entity.shard.number, entity.shard.epoch, entity.stream, b""))
+            promises = (*promises, Promise(entity.shard.number, entity.shard.epoch, entity.stream, GUARD))
         elif self._call.handler.kind.writes:
             body = self._make_draft(is_rejected=hop.rejected is not None)
             size_bytes += len(body)

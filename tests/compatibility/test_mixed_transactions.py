@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from actorkit import ActorSystem, IdempotencyKeyReused, writes
+from actorkit import ActorSystem, IdempotencyKeyReused, Transaction, Unavailable, writes
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows
@@ -78,6 +78,35 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
         assert await on_old(audit, middle) == [COINS + 4, 1494]
         assert await on_old(transfer, "t7", middle, last, 4) == [1519, 1490]
         await shows(partial(on_old, viewed), {first: 1491, middle: 1490, last: 1519})
+
+
+async def halve(tx: Transaction, payer: str, payee: str) -> int:
+    half = await tx.get(SharedTill, payer).cents_now() // 2
+    tx.add(tx.get(SharedTill, payer).book("half", -half), tx.get(SharedTill, payee).book("half", half))
+    return half
+
+
+@pytest.mark.timeout(300)
+async def test_transact_is_refused_beside_0_5_0_which_reads_its_records_after_a_rollback(tmp_path, monkeypatch):
+    url = f"sqlite:///{tmp_path}/tills.db"
+    async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
+        await system.get(SharedTill, "a").fill(8)
+        keyed = partial(system.transact, halve, "a", "b", idempotency_key="k", anchor=system.get(SharedTill, "c"))
+        assert await keyed() == 4
+        async with old(unpack_release("0.5.0", tmp_path / "0.5.0"), inspect.getsource(shared_tills), url) as node:
+            assert node.ready, node.said
+            await until(lambda: len(system.region.served_shards) == 1)
+            with pytest.raises(Unavailable, match=r"these nodes run actorkit 0\.5\.0 or older"):
+                await keyed()
+            # A node may join after that check. It must then refuse the hop, and not ignore its reads.
+            monkeypatch.setattr(system.region, "owners_before", lambda protocol: [])
+            payer = id_on(system, "d", new=True)
+            await system.get(SharedTill, payer).fill(8)
+            with pytest.raises(Unavailable, match="cannot accept the call"):
+                await system.transact(halve, payer, id_on(system, "e", new=False))
+            assert await system.get(SharedTill, payer).cents_now() == 8
+            await system.stop()
+            assert await call_old(node, transfer, "t1", "a", "b", 1) == [5, 3]
 
 
 @pytest.mark.old_release

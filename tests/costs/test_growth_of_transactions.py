@@ -9,7 +9,7 @@ from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.calls import Call
 from actorkit.testing import ActorSystems
-from tests.costs.counting import stored_bytes
+from tests.costs.counting import counted_calls, stored_bytes
 from tests.transactions.bank import TooLittle, Wallet
 
 pytestmark = pytest.mark.thorough
@@ -57,3 +57,32 @@ async def test_the_hops_of_a_finished_transaction_are_freed(actor_system):
     await asyncio.sleep(0.1)
     gc.collect()
     assert [each.pid for each in gc.get_objects() if type(each) is Call and each.pid.id.startswith("freed-")] == []
+
+
+def calls_of_a_read(notes):
+    """Count the Python calls of a payment that reads a number from an entity with so many notes."""
+
+    async def pay(tx):
+        tx.add(tx.get(Wallet, "shop").deposit(await tx.get(Wallet, "prices").balance()))
+
+    async def measure(systems):
+        journal = MemoryJournal()
+        system = await systems(Wallet, journal=journal)
+        await asyncio.gather(*(system.get(Wallet, "prices").note(str(number)) for number in range(notes)))
+        await system.transact(pay)
+        await asyncio.sleep(60)
+        before = (await stored_bytes(journal)).total()
+        with counted_calls() as calls:
+            for _ in range(10):
+                await system.transact(pay)
+        return calls, (await stored_bytes(journal)).total() - before
+
+    systems = ActorSystems()
+    return systems.run(measure(systems))
+
+
+def test_a_checked_read_costs_the_same_with_ten_times_the_state():
+    small_calls, small_bytes = calls_of_a_read(60)
+    large_calls, large_bytes = calls_of_a_read(600)
+    assert 0 < large_calls.total() <= 1.1 * small_calls.total()
+    assert 0 < large_bytes <= 1.1 * small_bytes

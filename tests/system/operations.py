@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy as sa
 
 import actorkit
-from actorkit import Rejected, Schedule, atomically
+from actorkit import Rejected, Reply, Schedule, Transaction, atomically
 from actorkit.errors import JournalError, OutcomeUnknown, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
 from actorkit.ids import shard_of
@@ -220,6 +220,25 @@ async def _paid(real: Deployment, payment: Payment) -> tuple[int, int] | int | N
     except Rejected as error:
         return error.call_index
     return received, left
+
+
+async def _reward(tx: Transaction, card: str, shopper: str, note: str) -> Reply[int]:
+    stamps = await tx.get(app.StampCard, card).stamps()
+    cents, _ = await tx.get(app.Shopper, shopper).account()
+    return tx.reply_of(tx.get(app.Shopper, shopper).deposit(stamps + cents % 2, note))
+
+
+@operation(card=CARDS, shopper=SHOPPERS, weight=2)
+async def reward(model: Model, real: Deployment, card: str, shopper: str) -> None:
+    """The deposit depends on two reads. The second request reads another balance, and gets the first reply."""
+    cents = model.journal.cards.get(card, 0) + model.shopper(shopper).cents % 2
+    expected = model.deposit(shopper, cents, model.request)
+    model.used_cards.add(card)
+    for _ in range(2):
+        node = real.node
+        arguments = card, shopper, model.request
+        options = {"idempotency_key": model.request, "anchor": node.shopper(shopper)}
+        assert await node.system.transact(_reward, *arguments, **options) == expected
 
 
 @operation(when=lambda model: model.is_on_postgres and any(each.cents > 0 for each in model.living().values()))

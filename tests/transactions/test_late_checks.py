@@ -11,6 +11,10 @@ from unittest.mock import patch
 import pytest
 
 from actorkit.errors import CallError
+from actorkit.journal.records import GUARD, Refused
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing.faulty_journal import FaultyJournal, Spoil
+from tests.transactions.bank import Wallet
 from actorkit.testing import ActorSystems
 from actorkit.testing.checkers import Recorder, check_serializable, read_contents
 from actorkit.testing.recorded_transact import RecordedTransact
@@ -103,8 +107,40 @@ def test_with_fresh_seeds(sim_seed, number):
     assert findings(1000 * sim_seed + number) == []
 
 
+def commits_on_a_lost_write():
+    """A price changes after it was read. It changes back just before the check, but that write is never stored."""
+    systems = ActorSystems()
+
+    async def play():
+        journal = FaultyJournal(MemoryJournal())
+        system = await systems(Wallet, journal=journal, shards=8)
+        prices, shop = system.get(Wallet, "prices"), system.get(Wallet, "shop")
+        await system.atomically(prices.deposit(1), shop.deposit(0))
+        lost = []
+
+        async def charge(tx):
+            price = await tx.get(Wallet, "prices").balance()
+            if not lost:
+                await prices.deposit(1)
+                journal.faults.append(Spoil(lambda append: append.stream.endswith("prices"), Refused("injected")))
+                lost.append(prices.withdraw.begin(1))
+            tx.add(tx.get(Wallet, "shop").deposit(price))
+
+        await system.transact(charge)
+        assert isinstance(lost[0].exception(), CallError)
+        return await shop.balance() != await prices.balance()
+
+    return systems.run(play())
+
+
+def test_a_check_sees_only_stored_events():
+    assert not commits_on_a_lost_write()
+    with patch.object(Reader, "_awaits_appends", lambda _: False):
+        assert commits_on_a_lost_write()
+
+
 def without_guards(promises, *args):
-    return committed([each for each in promises if each.body], *args)
+    return committed([each for each in promises if each.body != GUARD], *args)
 
 
 def release_at_once(self, doubt):
@@ -129,7 +165,6 @@ SAFEGUARDS = {
     "a doubt raises the epoch": ("actorkit.transactions.reader.Reader._outdate_guard", release_at_once),
     "a resent hop stays resent": ("actorkit.transactions.reader.Reader._send_on", send_on_as_new),
     "a resent hop that fails is in doubt": ("actorkit.transactions.reader.Reader._abort", hide_doubt),
-    "a check sees only stored events": ("actorkit.transactions.reader.Reader._awaits_appends", lambda _: False),
 }
 
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit import IdempotencyKeyReused, Rejected, atomically
+from actorkit import IdempotencyKeyReused, Rejected, Transaction, atomically
 from actorkit.testing import ActorSystems
 from tests.transactions.bank import NotYet, TooLittle, Wallet
 
@@ -75,6 +75,71 @@ def test_transactions_behave_like_their_calls_in_order(script):
                 except Rejected as rejection:
                     result = type(rejection), rejection.call_index
                 assert result == model.run(steps, key)
+        assert {name: await system.get(Wallet, name).balance() for name in NAMES} == model.cents
+
+    systems.run(play())
+
+
+async def top_up(tx: Transaction, read: list[str], method: str, threshold: int) -> int:
+    """What it calls, and where, depends on its reads."""
+    total = sum([await tx.get(Wallet, name).balance() for name in read])
+    if total == threshold:
+        raise TooLittle
+    tx.add(getattr(tx.get(Wallet, NAMES[total % len(NAMES)]), method)(total % 3 + 1))
+    return total
+
+
+def top_up_in(model, read, method, threshold):
+    total = sum(model.cents[name] for name in read)
+    if total == threshold:
+        return TooLittle, None
+    result = model.execute([(NAMES[total % len(NAMES)], method, total % 3 + 1)])
+    if result[0] in (NotYet, TooLittle):
+        return result
+    return total
+
+
+functions = st.tuples(
+    st.lists(st.sampled_from(NAMES), max_size=3),
+    st.sampled_from(["deposit", "deposit", "deposit", "withdraw", "overdraw", "need"]),
+    st.integers(0, 6),
+)
+keys = st.none() | st.tuples(st.sampled_from(["k1", "k2"]), st.sampled_from("ab"))
+
+
+@pytest.mark.cpu_max_s(15)
+@given(st.lists(st.tuples(functions, keys) | st.integers(0, 5) | st.none(), max_size=12))
+def test_a_function_of_transact_behaves_as_if_it_ran_alone_and_once_for_its_key(script):
+    systems = ActorSystems()
+    model = Model()
+    earlier = []
+
+    def expected(args, key):
+        if key in model.keys:
+            first, result = model.keys[key]
+            return result if first == args else (IdempotencyKeyReused, None)
+        result = top_up_in(model, *args)
+        if key is not None and result != (NotYet, 0):
+            model.keys[key] = args, result
+        return result
+
+    async def play():
+        system = await systems(Wallet, shards=2)
+        for each in script:
+            if each is None:
+                await system.stop()
+                system = await systems(Wallet, shards=2, journal=system.store)
+            elif isinstance(each, tuple) or each < len(earlier):
+                args, key = each if isinstance(each, tuple) else earlier[each]
+                earlier.append((args, key))
+                options = {}
+                if key is not None:
+                    options = {"idempotency_key": key[0], "anchor": system.get(Wallet, key[1])}
+                try:
+                    result = await system.transact(top_up, *args, **options)
+                except Rejected as rejection:
+                    result = type(rejection), rejection.call_index
+                assert result == expected(args, key)
         assert {name: await system.get(Wallet, name).balance() for name in NAMES} == model.cents
 
     systems.run(play())

@@ -70,7 +70,7 @@ class PartitionedStore(ComposedStore):
 
     @property
     def capabilities(self) -> Capabilities:
-        return replace(self._home.store.capabilities, multi_stream_atomic=False)
+        return replace(self._home.store.capabilities, multi_stream_atomic=False, checks_guards=False)
 
     @property
     def shards(self) -> int:

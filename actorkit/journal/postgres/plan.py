@@ -13,6 +13,7 @@ from actorkit.journal.notes import Note, note_of_promise, receipt_of
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.records import (
     ANY,
+    GUARD,
     Append,
     Appended,
     AppendResult,
@@ -171,7 +172,7 @@ class Plan:
         for promise in append.promises:
             if promise.intent:
                 self.notes.append((n, note_of_promise(append, promise)))
-            elif promise.body:
+            elif promise.body != GUARD:
                 row = promise.shard, promise.stream.encode()
                 self._promised[row] = promise.body
                 self._bases[row] = append.shard, version_of(promise)

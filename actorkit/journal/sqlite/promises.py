@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.records import Append, Promise, version_of
+from actorkit.journal.records import GUARD, Append, Promise, version_of
 from actorkit.journal.sqlite.statements import insert_many, look_up
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class PromiseChanges:
         if append.fulfils:
             self._bodies[append.shard, append.stream] = None
         for promise in append.promises:
-            if promise.body:
+            if promise.body != GUARD:
                 self._bodies[promise.shard, promise.stream] = promise.body
 
     def store(self, *, or_roll_back: bool) -> int:

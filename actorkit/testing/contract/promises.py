@@ -20,6 +20,7 @@ from actorkit.journal.protocols import (
     Settlement,
     Store,
 )
+from actorkit.journal.records import GUARD
 from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, outcome_of, owing, some_append
 
 _FIRST = (-1, "")
@@ -70,6 +71,19 @@ class PromiseSpec(StoreSpec):
         found = await promises.read_promises(range(SHARDS), after=_FIRST, limit=9)
         assert found == [replace(each, epoch=0) for each in (beside, B, C)]
         assert [(each.epoch, each.head) for each in await store.status()] == [(1, 1), (1, 0), (1, 0), (1, 0)]
+
+    async def test_a_guard_is_checked_like_a_promise_and_not_kept(self, store: Store, promises: Promises) -> None:
+        if not store.capabilities.checks_guards:
+            pytest.skip("The store has no guards.")
+        guard = replace(B, body=GUARD)
+        assert await store.append([promising(some_append(0), guard)]) == [Appended(1)]
+        assert await pending(store) == []
+        # The guard leaves a promise of its stream alone.
+        batch = [promising(some_append(1), B), promising(some_append(2), guard, C)]
+        assert await store.append(batch) == [Appended(2), Appended(3)]
+        assert await pending(store) == [("pool/b", b"for b"), ("pool/c", b"for c")]
+        await store.acquire([guard.shard], owner=OWNER)
+        assert await store.append([promising(some_append(3), guard)]) == [Outdated((guard.shard,))]
 
     async def test_an_outdated_promise_fails_the_whole_append(self, store: Store, promises: Promises) -> None:
         # A store that remembers epochs has seen all three shards now.

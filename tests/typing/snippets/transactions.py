@@ -7,7 +7,19 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, assert_type
 
-from actorkit import ActorSystem, Client, Rejected, Run, atomically
+from actorkit import (
+    ActorSystem,
+    Client,
+    Rejected,
+    Reply,
+    Run,
+    Transaction,
+    atomically,
+    inject,
+    step,
+    step_key,
+    step_system,
+)
 from tests.typing.snippets.pool import Pool
 
 
@@ -56,3 +68,37 @@ async def mistakes(system: ActorSystem, run: Run, client: Client, a: Pool, b: Po
     await run.do(run.atomically(a.reserve(1), b.reserve(1)), undo=a.release)  # error
     (await atomically(a.reserve(1), b.free()))[1].upper()  # error
     await client.atomically(a.reserve(1), b.free())  # error
+
+
+async def look_first(tx: Transaction, id: str, quantity: int) -> int:
+    pool = tx.get(Pool, id)
+    free = await pool.free()
+    tx.add(pool.reserve(quantity), tx.get(Pool, "other").release("r"))
+    tx.add(await tx.get(Pool, "other").free())  # error
+    return free
+
+
+async def reserve(tx: Transaction, id: str) -> Reply[str]:
+    return tx.reply_of(tx.get(Pool, id).reserve(1))
+
+
+async def perhaps_move(tx: Transaction) -> Reply[tuple[int, str]] | None:
+    a, b = tx.get(Pool, "a"), tx.get(Pool, "b")
+    if not await b.free():
+        return None
+    return tx.replies_of(a.release("r"), b.reserve(1))
+
+
+async def with_reads(system: ActorSystem, client: Client, a: Pool) -> None:
+    assert_type(await system.transact(look_first, "a", 1), int)
+    assert_type(await system.transact(reserve, "a", idempotency_key="k", anchor=a, deadline_s=2), str)
+    assert_type(await system.transact(perhaps_move), tuple[int, str] | None)
+    assert_type(client.transact(reserve, "a"), str)
+    await system.transact(look_first, "a")  # error
+    await system.transact(look_first, "a", "1")  # error
+    await system.transact(reserve, "a", idempotency_key="k", anchor="a")  # error
+
+
+@step
+async def in_a_step(id: str, system: ActorSystem = inject(step_system)) -> str:
+    return await system.transact(reserve, id, idempotency_key=step_key(), anchor=system.get(Pool, id))
