@@ -73,6 +73,8 @@ class Association:
         """The reason why the connection ended; empty until then."""
         self.reason = ""
         """The ``RefusalReason`` that the peer gave, if it rejected the connection."""
+        self.refused_for = ""
+        """The ``RefusalReason`` that this node gave, if it rejected the connection."""
         self.says_why = False
         """True if the last outgoing frame tells the peer why the connection ends, and must be sent before closing."""
         self.peer: Peer | None = None
@@ -254,6 +256,7 @@ class Association:
 
     def refuse(self, reason: str, why: str) -> None:
         """Reject the peer during the handshake: queue a frame that tells it why, and end the connection."""
+        self.refused_for = reason
         self.says_why = True
         self._queue(FrameKind.REFUSAL, encode(Refusal(reason, why[:512])))
         self.end(f"refused: {why}")

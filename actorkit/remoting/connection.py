@@ -81,7 +81,7 @@ class Connection:
 
     __slots__ = (
         *("_counters", "_ended", "_judged", "_loop", "_met", "_owner", "_stalled_at_s", "_stalled_max_s", "_timer"),
-        *("_sent_several", "association", "link", "opened_at_s", "prompt", "writable_now"),
+        *("_sent_several", "association", "link", "opened_at_s", "prompt", "was_closed_by_peer", "writable_now"),
     )
 
     def __init__(
@@ -100,6 +100,7 @@ class Connection:
         self.link = link
         self.association = association
         self.opened_at_s: float | None = None
+        self.was_closed_by_peer = False
         self.writable_now = True
         self.prompt = False
         """True if the next message should be sent at once, without batching.
@@ -185,6 +186,7 @@ class Connection:
         self._owner.drain(self)
 
     def closed(self, why: str) -> None:
+        self.was_closed_by_peer = not self._ended
         self.association.end(why)
         self.finish()
 

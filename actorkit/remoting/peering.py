@@ -7,6 +7,7 @@ This module connects the protocol logic to the transport and the loop's timers. 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -16,6 +17,7 @@ import msgspec
 from actorkit._util.clock import Randomness
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConnectionFailed, WireError
+from actorkit.ids import NodeId
 from actorkit.logs import get_logger
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState
@@ -97,6 +99,8 @@ class Peering:
         self._dials: dict[str, _Dial] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._strangers: dict[Connection, None] = {}
+        self._unexpected: deque[NodeId] = deque(maxlen=settings.peers_max)
+        """The last peers that knew the cluster's secret, but were refused because they were not known as members."""
         self._tasks = Tasks("actorkit.dial", log_crash)
         self._dirty: list[Route] = []
         self._attempts = 0
@@ -448,8 +452,9 @@ class Peering:
         why = association.why
         if connection in self._strangers:
             del self._strangers[connection]
-            self.counters.handshakes_failed += 1
-            _log.info("remoting.handshake_failed", source=connection.link.source, why=why)
+            if not self._is_routine_end(connection):
+                self.counters.handshakes_failed += 1
+                _log.info("remoting.handshake_failed", source=connection.link.source, why=why)
             return
         if peer is not None and self.open.get(peer.address) is connection:
             self._broken(connection, peer, why)
@@ -467,6 +472,24 @@ class Peering:
                 self._wait(route, self._settings.handshake_timeout_s, self._waited_in_vain)
             else:
                 self._failed(route, dial, why)
+
+    def _is_routine_end(self, connection: Connection) -> bool:
+        """Return whether an incoming handshake has ended as it also does between healthy members."""
+        association = connection.association
+        peer = association.peer
+        if peer is None:
+            return False
+        if association.refused_for == RefusalReason.UNEXPECTED:
+            # A member that has just joined is unknown until this node reads the store, and is then dialed from here.
+            # Only an outsider has to try again.
+            if peer.node in self._unexpected:
+                return False
+            self._unexpected.append(peer.node)
+            return True
+        if association.refused_for:
+            return association.refused_for == RefusalReason.DUPLICATE
+        # Both have dialed at once, and the peer has dropped its own connection.
+        return connection.was_closed_by_peer and (peer.address in self.open or peer.address in self._dials)
 
     def _broken(self, connection: Connection, peer: Peer, why: str) -> None:
         del self.open[peer.address]

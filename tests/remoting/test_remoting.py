@@ -153,6 +153,26 @@ async def test_a_node_that_is_not_expected_is_connected_to_once_it_is_known(
     assert [note.number for _, note in second.heard] == [2]
 
 
+async def test_only_a_peer_that_stays_unknown_is_logged_as_a_failed_handshake(
+    loop: SimulatedLoop, network: Network
+) -> None:
+    node, newcomer, outsider = (Talker(loop, network, name) for name in ("node", "newcomer", "outsider"))
+    await asyncio.sleep(0)
+    node.remoting.expects = lambda address: False
+    with capture_logs() as lines:
+        newcomer.say(node, 1)
+        await asyncio.sleep(1)
+        node.say(newcomer, 2)
+        await until(lambda: node.heard)
+        assert "remoting.handshake_failed" not in [line["event"] for line in lines]
+        for number in range(20):
+            outsider.say(node, number)
+            await asyncio.sleep(1)
+    failed = [line for line in lines if line["event"] == "remoting.handshake_failed"]
+    assert failed
+    assert all(outsider.address in line["why"] for line in failed)
+
+
 async def test_a_killed_peer_is_noticed_and_its_next_life_is_another(loop: SimulatedLoop, network: Network) -> None:
     a, b = Talker(loop, network, "a"), Talker(loop, network, "b")
     await asyncio.sleep(0.1)
@@ -192,6 +212,8 @@ async def test_of_two_simultaneous_connections_one_stays(loop: SimulatedLoop, se
         a.say(b, number)
         b.say(a, number)
     await asyncio.sleep(10)
+    assert a.remoting.counters.handshakes_failed == 0
+    assert b.remoting.counters.handshakes_failed == 0
     assert a.numbers() == list(range(10))
     assert b.numbers() == list(range(10))
     assert a.told == [Connected(b.node, b.address)]
