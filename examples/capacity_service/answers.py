@@ -58,7 +58,10 @@ class PoolAnswer(Struct, frozen=True, gc=False):
 
 
 class PoolDescription(Struct, frozen=True):
-    """A pool with its attributes. Missing attributes are null. Without labels, `labels` is an empty object."""
+    """A pool with its attributes. Missing attributes are null. Without labels, `labels` is an empty object.
+
+    Only a closed pool has `closed`.
+    """
 
     pool_id: PoolId
     capacity: Count
@@ -69,6 +72,7 @@ class PoolDescription(Struct, frozen=True):
     starts_at: datetime | None
     ends_at: datetime | None
     labels: dict[str, str]
+    closed: bool | UnsetType = UNSET
 
 
 class PoolView(Struct, frozen=True, gc=False):
@@ -120,7 +124,10 @@ class ReleaseAllAnswer(Struct, frozen=True):
 
 
 class ReservationAnswer(Struct, frozen=True, gc=False):
-    """The current state of a reservation. Only a hold that awaits its confirmation has `expires_at`."""
+    """The current state of a reservation. Only a hold that awaits its confirmation has `expires_at`.
+
+    A reservation that has moved to another pool is `released`, and `moved_to` is the id of its successor.
+    """
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -128,6 +135,7 @@ class ReservationAnswer(Struct, frozen=True, gc=False):
     held: Count
     status: Literal["held", "released", "expired"]
     expires_at: datetime | UnsetType = UNSET
+    moved_to: ReservationId | UnsetType = UNSET
 
 
 class ReservationState(Struct, frozen=True, gc=False):
@@ -139,13 +147,20 @@ class ReservationState(Struct, frozen=True, gc=False):
     held: Count
     status: Status
     expires_at: datetime | None = None
+    moved_to: str | None = None
 
     def answer(self) -> ReservationAnswer:
         status = self.status
         if status == "unconfirmed":
             status = "held"
         return ReservationAnswer(
-            self.reservation_id, self.pool_id, self.quantity, self.held, status, self.expires_at or UNSET
+            self.reservation_id,
+            self.pool_id,
+            self.quantity,
+            self.held,
+            status,
+            self.expires_at or UNSET,
+            self.moved_to or UNSET,
         )
 
 

@@ -4,7 +4,8 @@ A decision is a pure function of the state and its arguments. It returns one eve
 or raises a rejection. So each change raises the pool's version by exactly one.
 
 A released or expired reservation is remembered for a while, so that a late retry is recognized. The state may depend
-only on events, so they carry the time before which such reservations are forgotten.
+only on events, so they carry the time before which such reservations are forgotten. The successor of a moved
+reservation is remembered beyond that time, because the booking goes on.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, Final, Literal
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import asdict, replace
 
-from actorkit import Event, State, applies
+from actorkit import Event, State, added, applies
 from actorkit.errors import Rejected
 from examples.capacity_service.answers import Status
 from examples.capacity_service.ids import ID_WORDS, full_id, is_id
@@ -33,6 +34,8 @@ __all__ = [
     "InsufficientCapacity",
     "InvalidChange",
     "OtherTerms",
+    "Plan",
+    "PlanNeeded",
     "PoolChange",
     "PoolChanged",
     "PoolClosed",
@@ -47,12 +50,14 @@ __all__ = [
     "Reservation",
     "ReservationConflict",
     "ReservationExpired",
+    "ReservationMoved",
     "ReservationNotFound",
     "ReservationReleased",
     "Reserved",
     "Resized",
     "Terms",
     "VersionConflict",
+    "WouldSucceed",
     "adjust",
     "change",
     "check_exists",
@@ -65,6 +70,7 @@ __all__ = [
     "release",
     "reserve",
     "resize",
+    "terms_of_move",
 ]
 
 CAPACITY_MAX: Final = 1_000_000_000
@@ -75,6 +81,8 @@ TEXT_MAX_CHARS: Final = 256
 
 _FORGOTTEN_PER_EVENT: Final = 100
 """Spreads the work of forgetting over several events when many releases have expired."""
+_MOVES_MAX: Final = 1_000_000
+"""A pool remembers the successors of this many reservations."""
 
 
 # -------------------------------------------------------------------------------------------------------- rejections
@@ -104,6 +112,10 @@ class ReservationReleased(Rejected, code="reservation-released"):
     """The reservation was released, or moved to another pool."""
 
 
+class ReservationMoved(Rejected, code="reservation-moved"):
+    """A release would free nothing, because the units are held under the id ``moved_to``."""
+
+
 class ReservationExpired(Rejected, code="reservation-expired"):
     """The hold was not confirmed in time."""
 
@@ -117,7 +129,15 @@ class VersionConflict(Rejected, code="version-conflict"):
 
 
 class OtherTerms(Rejected, code="other-terms"):
-    """A move has stated wrong ``Terms``. The details have the right ones."""
+    """A move of release 0.5 has stated wrong ``Terms``. The details have the right ones."""
+
+
+class PlanNeeded(Rejected, code="plan-needed", remembered=False):
+    """A move has no ``Plan``, or an outdated one. The detail ``plan`` has the right one, as JSON."""
+
+
+class WouldSucceed(Rejected, code="would-succeed", remembered=False):
+    """A dry run has passed all checks."""
 
 
 class PoolTooLarge(Rejected, code="overloaded", remembered=False):
@@ -170,6 +190,8 @@ class Released(Event, name="released"):
     quantity: int
     at_us: int
     forget_before_us: int = 0
+    moved_to: str | None = added(default=None)
+    """The full id of the successor, if the units went to another pool. Release 0.5 ignores it, and can roll back."""
 
 
 # A field in `Reserved` would not do: an older release would ignore it, and keep the units for ever.
@@ -263,6 +285,8 @@ class PoolState(State):
     forgotten: int = 0
     """The number of entries at the front of ``released`` whose reservations are forgotten."""
     closed: bool = False
+    moved: dict[str, str] = field(default_factory=dict[str, str])
+    """The successor's full id for the part of each reservation that has moved to another pool, oldest first."""
 
     @property
     def exists(self) -> bool:
@@ -311,6 +335,9 @@ class PoolState(State):
         self._forget(event.forget_before_us)
         self.reserved += event.quantity
         self.reservations[event.part] = Reservation(event.quantity, event.quantity, self.remaining, self.version)
+        # The id of a forgotten reservation can be used again.
+        if event.part in self.moved:
+            del self.moved[event.part]
 
     @applies(Released)
     def freed(self, event: Released) -> None:
@@ -321,6 +348,10 @@ class PoolState(State):
         reservation.held -= event.quantity
         if not reservation.held:
             self.released.append((event.at_us, event.part))
+        if event.moved_to is not None:
+            self.moved[event.part] = event.moved_to
+            if len(self.moved) > _MOVES_MAX:
+                del self.moved[next(iter(self.moved))]
 
     @applies(Held)
     def held(self, event: Held) -> None:
@@ -382,6 +413,13 @@ class Terms(Struct, frozen=True):
     expires_at: datetime | None
 
 
+class Plan(Struct, frozen=True):
+    """All that the target pool needs to know of a move: the successor's part and its terms."""
+
+    part: str
+    terms: Terms
+
+
 def change(state: PoolState, wanted: PoolChange) -> PoolCreated | PoolChanged | None:
     """Create the pool, or change the given members."""
     _check_members(wanted)
@@ -438,7 +476,7 @@ def reserve(
     check_exists(state)
     known = state.reservations.get(part)
     if known is not None:
-        _check_active(state, known, now)
+        _check_active(state, part, now)
         _check_same(state, known, quantity)
         return None
     _check_room(state, quantity)
@@ -458,7 +496,7 @@ def expiry(now: datetime, hold_s: int) -> datetime:
 def confirm(state: PoolState, pool_id: str, part: str, now: datetime) -> Confirmed | None:
     """Make a hold permanent. A reservation that is permanent already stays as it is."""
     known = find(state, pool_id, part)
-    _check_active(state, known, now)
+    _check_active(state, part, now)
     if known.expires_at is None:
         return None
     return Confirmed(part)
@@ -475,7 +513,7 @@ def expire(state: PoolState, part: str, *, now_us: int, forget_before_us: int) -
 def resize(state: PoolState, pool_id: str, part: str, quantity: int | None, now: datetime) -> Resized | None:
     """Let a reservation hold another quantity. Only the additional units must be available."""
     known = find(state, pool_id, part)
-    _check_active(state, known, now)
+    _check_active(state, part, now)
     if quantity is None or quantity == known.held:
         return None
     _check_range("quantity", quantity, 1, QUANTITY_MAX)
@@ -491,6 +529,8 @@ def release(
     if quantity is not None:
         _check_range("quantity", quantity, 1, QUANTITY_MAX)
     known = find(state, pool_id, part)
+    if part in state.moved:
+        raise _moved(ReservationMoved, state, part)
     if not known.held:
         return None
     freed = known.held if quantity is None else min(quantity, known.held)
@@ -500,9 +540,21 @@ def release(
 def find(state: PoolState, pool_id: str, part: str) -> Reservation:
     """Return a reservation that the pool remembers, whatever its status."""
     known = state.reservations.get(part)
-    if known is None:
-        raise ReservationNotFound(f"there is no reservation {full_id(pool_id, part)}")
-    return known
+    if known is not None:
+        return known
+    if part in state.moved:
+        raise _moved(ReservationNotFound, state, part)
+    raise ReservationNotFound(f"there is no reservation {full_id(pool_id, part)}")
+
+
+def terms_of_move(state: PoolState, pool_id: str, part: str, quantity: int | None, now: datetime) -> Terms:
+    """A move keeps the expiry, and has the new quantity or else the units that are held."""
+    known = find(state, pool_id, part)
+    _check_active(state, part, now)
+    if quantity is None:
+        quantity = known.held
+    _check_range("quantity", quantity, 1, QUANTITY_MAX)
+    return Terms(quantity, known.expires_at)
 
 
 # --------------------------------------------------------------------------------------------------------------- checks
@@ -519,14 +571,10 @@ def check_id(name: str, text: str) -> None:
 
 
 def check_terms(state: PoolState, pool_id: str, part: str, quantity: int | None, terms: Terms, now: datetime) -> None:
-    """Reject a move unless it keeps the expiry, and has the new quantity or else the units that are held."""
-    known = find(state, pool_id, part)
-    _check_active(state, known, now)
-    if quantity is None:
-        quantity = known.held
-    _check_range("quantity", quantity, 1, QUANTITY_MAX)
-    if terms != Terms(quantity, known.expires_at):
-        raise OtherTerms("repeat the move with these terms", quantity=quantity, expires_at=known.expires_at)
+    """Reject a move that states other terms than ``terms_of_move``."""
+    right = terms_of_move(state, pool_id, part, quantity, now)
+    if terms != right:
+        raise OtherTerms("repeat the move with these terms", quantity=right.quantity, expires_at=right.expires_at)
 
 
 def _check_range(name: str, value: int, least: int, most: int) -> None:
@@ -561,15 +609,23 @@ def _check_room(state: PoolState, quantity: int) -> None:
         )
 
 
-def _check_active(state: PoolState, known: Reservation, now: datetime | None) -> None:
+def _check_active(state: PoolState, part: str, now: datetime | None) -> None:
     """Reject a reservation that has ended. The clock decides for a hold, because its reminder can be late."""
+    known = state.reservations[part]
     expires_at = known.expires_at
     is_overdue = expires_at is not None and now is not None and expires_at <= now
     if known.held and not is_overdue:
         return
+    if part in state.moved:
+        raise _moved(ReservationReleased, state, part)
     if known.status == "released":
         raise ReservationReleased("this reservation_id was released: take a new one", version=state.version)
     raise ReservationExpired("this hold has expired: reserve again under a new id", version=state.version)
+
+
+def _moved(rejection: type[Rejected], state: PoolState, part: str) -> Rejected:
+    moved_to = state.moved[part]
+    return rejection(f"this reservation has moved: use the id {moved_to}", moved_to=moved_to, version=state.version)
 
 
 def _check_same(state: PoolState, known: Reservation, quantity: int) -> None:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import ClassVar
 
+import msgspec
 from msgspec import UNSET, Struct
+from msgspec.structs import replace
 
+import actorkit
 from actorkit import PersistentActor, by, by_each, by_range, by_window, command, published, query
 from examples.capacity_service import domain
 from examples.capacity_service.answers import (
@@ -19,10 +23,10 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     time_text,
 )
-from examples.capacity_service.domain import PoolChange, PoolEvent, PoolState, Terms
+from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange, PoolEvent, PoolState, Terms, WouldSucceed
 from examples.capacity_service.ids import full_id, made_part
 
-__all__ = ["Pool", "PoolSettings", "describe"]
+__all__ = ["Pool", "PoolSettings", "describe", "dry_run"]
 
 
 class PoolSettings(Struct, frozen=True, kw_only=True):
@@ -109,6 +113,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         pool_id = self.entity_id
         state = self.state
         event = domain.resize(state, pool_id, part, quantity, self.context.now)
+        self._end_dry_run()
         if event is not None:
             self.emit(event)
         known = state.reservations[part]
@@ -117,14 +122,32 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         )
 
     @command
+    def depart(self, part: str, quantity: int | None, to_pool_id: str) -> ReleaseAnswer:
+        """Release a reservation, and record its successor. ``changes.py`` calls ``arrive`` in the same transaction."""
+        terms = domain.terms_of_move(self.state, self.entity_id, part, quantity, self.context.now)
+        plan = self._plan()
+        if plan is None or plan.terms != terms:
+            plan = Plan(made_part(self.context.new_id()), terms)
+            raise PlanNeeded("repeat the move with this plan", plan=msgspec.json.encode(plan).decode())
+        return self._release(part, None, moved_to=full_id(to_pool_id, plan.part))
+
+    @command
+    def arrive(self) -> ReserveAnswer:
+        """Grant the successor of a reservation that departs from another pool."""
+        plan = self._plan()
+        if plan is None:
+            raise PlanNeeded("call depart first, in the same transaction")
+        return self._grant_part(plan.terms.quantity, plan.part, plan.terms.expires_at)
+
+    @command
     def move_out(self, part: str, quantity: int | None, terms: Terms) -> ReleaseAnswer:
-        """Release a reservation that moves. ``changes.py`` calls this and ``move_in`` in one transaction."""
+        """The ``depart`` of release 0.5."""
         domain.check_terms(self.state, self.entity_id, part, quantity, terms, self.context.now)
         return self._release(part, None)
 
     @command
     def move_in(self, terms: Terms) -> ReserveAnswer:
-        """Grant a reservation that another pool releases."""
+        """The ``arrive`` of release 0.5."""
         return self._grant(terms.quantity, None, terms.expires_at)
 
     @query
@@ -143,7 +166,10 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         pool_id = self.entity_id
         known = domain.find(self.state, pool_id, part)
         quantity = known.resized_to or known.quantity
-        return ReservationState(full_id(pool_id, part), pool_id, quantity, known.held, known.status, known.expires_at)
+        moved_to = self.state.moved.get(part)
+        return ReservationState(
+            full_id(pool_id, part), pool_id, quantity, known.held, known.status, known.expires_at, moved_to
+        )
 
     @published(indexes=[by("region"), by_each("labels"), by_window("starts_at", "ends_at"), by_range("pool_id")])
     def availability(self) -> PoolView | None:
@@ -164,19 +190,23 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
 
     def _change(self, event: PoolEvent | None) -> PoolAnswer:
         domain.check_id("a pool's id", self.entity_id)
+        self._end_dry_run()
         if event is not None:
             self.emit(event)
         state = self.state
         return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version)
 
     def _grant(self, quantity: int, part: str | None, expires_at: datetime | None = None) -> ReserveAnswer:
+        if part is None:
+            part = made_part(self.context.new_id())
+        else:
+            domain.check_id("client_part", part)
+        return self._grant_part(quantity, part, expires_at)
+
+    def _grant_part(self, quantity: int, part: str, expires_at: datetime | None) -> ReserveAnswer:
         pool_id = self.entity_id
         state = self.state
         context = self.context
-        if part is None:
-            part = made_part(context.new_id())
-        else:
-            domain.check_id("client_part", part)
         now = None
         if part in state.reservations:  # Only a retry needs the time as a datetime, which is slow to build.
             now = context.now
@@ -189,6 +219,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             expires_at=expires_at,
             now=now,
         )
+        self._end_dry_run()
         if event is not None:
             self.emit(event)
             if expires_at is not None:
@@ -198,7 +229,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         first_expiry = UNSET if first.hold is None else time_text(first.hold.expires_at)
         return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, first.remaining, first.version, first_expiry)
 
-    def _release(self, part: str, quantity: int | None) -> ReleaseAnswer:
+    def _release(self, part: str, quantity: int | None, moved_to: str | None = None) -> ReleaseAnswer:
         pool_id = self.entity_id
         state = self.state
         now_us = self.context.now_us
@@ -211,11 +242,29 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             released = event.quantity
             if released == known.held and known.expires_at is not None:
                 self.forget(part)
-            self.emit(event)
+            self.emit(replace(event, moved_to=moved_to))
         return ReleaseAnswer(full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version)
+
+    def _plan(self) -> Plan | None:
+        text = self.context.metadata.get("move")
+        if text is None:
+            return None
+        return msgspec.json.decode(text, type=Plan)
+
+    def _end_dry_run(self) -> None:
+        if self.context.metadata.get("dry_run") == self.entity_id:
+            raise WouldSucceed
 
     def _forget_before_us(self, now_us: int) -> int:
         return now_us - int(self.settings.released_memory_s * 1_000_000)
+
+
+def dry_run(pool_id: str) -> AbstractContextManager[None]:
+    """Within the block, this pool raises ``WouldSucceed`` in place of a grant, a resize or a change of its members.
+
+    Its rejections are real, and are stored with their keys. For a transaction, name the pool of the last call.
+    """
+    return actorkit.context(dry_run=pool_id)
 
 
 def describe(pool_id: str, state: PoolState) -> PoolDescription:
@@ -231,4 +280,5 @@ def describe(pool_id: str, state: PoolState) -> PoolDescription:
         starts_at=state.starts_at,
         ends_at=state.ends_at,
         labels=state.labels,
+        closed=state.closed or UNSET,
     )

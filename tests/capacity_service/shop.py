@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import Recorder, audit_journal, check_linearizable, check_snapshots, render
-from examples.capacity_service.checks.invariants import check_holds_ended, check_pools, expiries, pools_of
+from examples.capacity_service.checks.invariants import check_holds_ended, check_moves, check_pools, expiries, pools_of
 from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.entity import Pool
 
@@ -22,7 +22,7 @@ FINAL = (200, 400, 404, 409)
 OUTCOMES = {
     *("hold ok", "hold insufficient-capacity", "reserve-all ok", "reserve-each ok", "confirm-all ok"),
     *("confirm ok", "confirm reservation-expired", "resize ok", "arrive ok", "arrive insufficient-capacity"),
-    *("adjust ok", "adjust version-conflict", "hold pool-closed"),
+    *("adjust ok", "adjust version-conflict", "hold pool-closed", "release reservation-moved"),
 }
 """A run has exercised the service once ``Shop.did`` has all of these."""
 
@@ -96,6 +96,7 @@ class Shop:
         pools, violations = pools_of(record for pool in self.pools for record in contents.streams[f"pool/{pool}"])
         violations += check_pools(history, pools)
         violations += check_holds_ended(pools, within_s=freed_within_s)
+        violations += check_moves(pools)
         violations += audit_journal(contents)
         violations += check_snapshots(contents, [entity_type_of(Pool)])
         found = [*self._findings, *map(str, violations)]
@@ -228,6 +229,9 @@ class Shop:
         if answer.code in ("ok", "insufficient-capacity", "pool-closed"):
             units = quantity or answer.body.get("quantity") or answer.body.get("requested", 1)
             self._record(began_us, answer, target, "arrive", units)
+        if answer.code == "ok" and self._random.random() < 0.3:
+            # The customer cancels with the id in the first confirmation mail.
+            await self._release(id)
         return (self._granted(answer) or [id])[0]
 
     async def _release(self, id, quantity=None):

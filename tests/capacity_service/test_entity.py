@@ -4,16 +4,18 @@ import asyncio
 from datetime import UTC, datetime
 from unittest import mock
 
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Rejected
+from actorkit import Rejected, context
 from actorkit.testing import given
 from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import (
     Confirmed,
     InsufficientCapacity,
     InvalidChange,
+    Plan,
     PoolChange,
     PoolCreated,
     PoolNotFound,
@@ -124,6 +126,10 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
     await pool.release("old", None)
     held = await pool.hold(2, "a", 60)
     before = await pool.describe()
+    plan = Plan("~new", Terms(2, datetime.fromisoformat(held.expires_at)))
+    with context(move=msgspec.json.encode(plan).decode()):
+        depart = pool.depart("a", None, "q")
+        arrive = pool.arrive()
     calls = [
         pool.reserve(1, None),
         pool.hold(1, "b", 60),
@@ -133,6 +139,8 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
         pool.release("a", None),
         pool.resize("a", 3),
         pool.move_out("a", None, Terms(2, datetime.fromisoformat(held.expires_at))),
+        depart,
+        arrive,
         pool.move_in(Terms(1, datetime(2100, 1, 1, tzinfo=UTC))),
         pool.change(PoolChange(labels={"a": "b"})),
         pool.adjust(PoolChange(), add_capacity=1, closed=True),
@@ -148,6 +156,7 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
     assert (await pool.reservation("old")).status == "released"
     await asyncio.sleep(60)
     assert (await pool.reservation("a")).status == "expired"
+    assert (await pool.reservation("a")).moved_to is None
 
 
 def test_an_expired_hold_is_forgotten_after_a_day():

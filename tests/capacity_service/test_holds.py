@@ -219,6 +219,18 @@ async def test_a_closed_pool_grants_nothing_and_is_not_listed(service: Client) -
     assert (await service.reserve()).status == 200
 
 
+async def test_a_read_shows_whether_a_pool_is_or_was_closed(service: Client) -> None:
+    await service.pool()
+    opened = (await service.get("/rpc/pools/p")).body
+    assert "closed" not in opened
+    await adjust(service, closed=True)
+    closed = (await service.get("/rpc/pools/p")).body
+    assert closed == {**opened, "version": 2, "closed": True}
+    await adjust(service, closed=False)
+    assert (await service.get("/rpc/pools/p")).body == {**opened, "version": 3}
+    assert (await service.get("/rpc/pools/p?at_version=2")).body == closed
+
+
 async def test_pages_continue_where_the_last_one_ended(service: Client) -> None:
     for pool_id in "bcdef":
         await service.pool(pool_id * 128, region="north")

@@ -5,6 +5,7 @@ from unittest import mock
 import pytest
 
 from actorkit.errors import JournalUnavailable
+from examples.capacity_service.http.reserve_each import Batch
 from tests.capacity_service.service import serving, settings
 from tests.compatibility.history import unpack_release
 from tests.processes.nodes import processes
@@ -34,6 +35,53 @@ async def test_no_newer_event_is_stored_before_old_releases_are_locked_out(servi
     assert (await service.get("/rpc/pools/p")).body["version"] == 2
     assert (await service.post(call, body)).status == 200
     assert "release_0_5" in await store.features()
+
+
+async def test_a_refused_request_does_not_end_rollback_and_keeps_its_answer(service):
+    await service.pool()
+    await service.pool("empty", 0)
+    await service.reserve(reservation_id="a")
+    too_many = {**HOLD, "quantity": 10}
+    refused = [
+        ("reserve", {**HOLD, "pool_id": "typo"}, 404),
+        ("reserve", too_many, 409),
+        ("reserve", HOLD, 422),
+        ("reserve-all", {"reservations": [HOLD, {"pool_id": "empty"}]}, 409),
+        ("change", {"reservation_id": "p~typo", "quantity": 2}, 404),
+        ("change", {"reservation_id": "p~a", "pool_id": "typo"}, 404),
+        ("change", {"reservation_id": "p~a", "pool_id": "empty"}, 409),
+        ("change", {"reservation_id": "p~a", "quantity": 11}, 422),
+        ("pools", {"pool_id": "typo", "closed": True}, 400),
+        ("pools", {"pool_id": "p", "closed": True, "if_version": 1}, 409),
+    ]
+    for call, body, status in refused:
+        assert (await service.post(call, body, key="k")).status == status, body
+    each = await service.post("reserve-each", {"reservations": [too_many, {"pool_id": "p"}]}, key="k")
+    assert [result["status"] for result in each.body["results"]] == [409, 200]
+    assert "release_0_5" not in await service.node.system.store.features()
+
+    await service.pool(capacity=100)
+    await service.pool("empty", 100)
+    assert (await service.post("reserve", HOLD)).status == 200
+    for call, body, status in refused:
+        if status == 409:
+            assert (await service.post(call, body, key="k")).status == 409, body
+
+
+async def test_a_hold_in_a_batch_is_not_granted_if_room_appears_after_its_dry_run(service):
+    await service.pool(capacity=0)
+    run = Batch.run
+
+    async def restock_and_run(batch, deadline_s):
+        await service.pool(capacity=1)
+        return await run(batch, deadline_s)
+
+    with mock.patch.object(Batch, "run", restock_and_run):
+        first = await service.post("reserve-each", {"reservations": [HOLD]}, key="k")
+    assert first.body["results"][0]["status"] == 503
+    again = await service.post("reserve-each", {"reservations": [HOLD]}, key="k")
+    assert again.body["results"][0]["status"] == 200
+    assert "release_0_5" in await service.node.system.store.features()
 
 
 @pytest.mark.slow

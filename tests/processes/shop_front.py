@@ -38,12 +38,12 @@ class Balancer:
         return Answer(0, "no node listens")
 
 
-async def restart(nodes, node):
-    """Replace a node with one of the working tree, as a rolling deploy does."""
+async def restart(nodes, node, release=None):
+    """Replace a node with one of the working tree or of an unpacked release, as a rolling deploy does."""
     # A balancer stops choosing a node that leaves. Otherwise a request can race the closing of an idle connection.
     node.was_ready = False
     assert await node.terminate() == 0
-    node.release = None
+    node.release = release
     await nodes.start(node)
     await nodes.formed(nodes.all)
 

@@ -21,7 +21,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import SimulatedClusters
 from actorkit.testing.checkers import read_contents
 from actorkit.testing.simulation import stream
-from examples.capacity_service import changes, domain
+from examples.capacity_service import changes, domain, entity
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http import routes
 from examples.capacity_service.http.routes import Calls, Stage, application
@@ -147,7 +147,7 @@ def _trusting_the_reminder():
 
 
 async def _moving_in_steps(_original, _system, *calls, idempotency_key, **options):
-    if calls[-1].handler.name != "move_in":
+    if calls[-1].handler.name != "arrive":
         return await atomically(*calls, idempotency_key=idempotency_key, **options)
     replies = []
     for index, call in enumerate(calls):
@@ -164,8 +164,23 @@ async def _moving_in_steps(_original, _system, *calls, idempotency_key, **option
     return replies
 
 
-def _any_expiry(check, state, pool_id, part, quantity, terms, now):
-    check(state, pool_id, part, quantity, replace(terms, expires_at=state.reservations[part].expires_at), now)
+def _without_expiry(terms_of_move, *args):
+    return replace(terms_of_move(*args), expires_at=None)
+
+
+def _naming_successor(successor):
+    def release(original, pool, part, quantity, moved_to=None):
+        return original(pool, part, quantity, moved_to and successor)
+
+    return _wrapping(Pool, "_release", release)
+
+
+def _releasing_moved(release, state, *args, **options):
+    return release(replace(state, moved={}), *args, **options)
+
+
+def _hiding_closed(describe, pool_id, state):
+    return describe(pool_id, replace(state, closed=False))
 
 
 def _any_version(adjust, state, wanted, add_capacity, _, closed):
@@ -186,7 +201,11 @@ MUTATIONS = {
     "closing": (_with_state("_check_room", closed=False), "in a closed pool"),
     "version": (_wrapping(domain, "adjust", _any_version), "[model]"),
     "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "[model]"),
-    "moved expiry": (_wrapping(domain, "check_terms", _any_expiry), "[model]"),
+    "moved expiry": (_wrapping(domain, "terms_of_move", _without_expiry), "[model]"),
+    "successor": (_naming_successor(None), "[model]"),
+    "right successor": (_naming_successor("east~other"), "which was never granted"),
+    "release after a move": (_wrapping(domain, "release", _releasing_moved), "[model]"),
+    "shown closing": (_wrapping(entity, "describe", _hiding_closed), "[model]"),
     "key of a change": (_wrapping(changes, "_attempt_key", lambda *_: None), "[P3]"),
     "cursor": (_wrapping(Calls, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
 }

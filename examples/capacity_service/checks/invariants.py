@@ -6,6 +6,7 @@
 - D: what remains is the capacity less what is held, and never negative, in every answer.
 - P24: of a request for several pools, every reservation was granted or none.
 - holds: a hold is confirmed before its ``expires_at``, or freed after it, and never both.
+- moves: the successor of a moved reservation was granted, and has no other predecessor.
 
 Both sides are plain data: a recorded history, and the pools' events as any reader of the journal finds them.
 """
@@ -21,7 +22,15 @@ import msgspec
 from actorkit.journal.protocols import Recorded
 from actorkit.testing.checkers import History, Operation, Outcome, Violation
 
-__all__ = ["PoolFacts", "check_all_or_nothing", "check_holds_ended", "check_pools", "expiries", "pools_of"]
+__all__ = [
+    "PoolFacts",
+    "check_all_or_nothing",
+    "check_holds_ended",
+    "check_moves",
+    "check_pools",
+    "expiries",
+    "pools_of",
+]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _GRANTING = ("reserve", "hold", "arrive")
@@ -48,6 +57,8 @@ class PoolFacts(msgspec.Struct):
     confirmed: set[str] = set()
     expired: dict[int, tuple[str, int]] = {}
     """The hold and its freed units, by the version of the event."""
+    moves: dict[int, str] = {}
+    """The full id of a moved reservation's successor, by the version of the event."""
 
     def can_expire(self, part: str) -> bool:
         return part in self.expires_at and part not in self.confirmed and self.held[part] > 0
@@ -113,6 +124,10 @@ def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
             pool.reserved -= quantity
             pool.held[part] = held - quantity
             pool.releases[record.sequence] = part, quantity
+            if event.get("moved_to") is not None:
+                pool.moves[record.sequence] = event["moved_to"]
+                if pool.held[part]:
+                    yield Violation("moves", record.stream, f"{where} moves {part}, which still holds units")
         case other:
             yield Violation("F", record.stream, f"{where} is of the unknown type {other!r}")
 
@@ -140,6 +155,22 @@ def check_holds_ended(pools: Mapping[str, PoolFacts], *, within_s: float = float
             late_s = (freed_at - pool.expires_at.get(part, freed_at)).total_seconds()
             if late_s > within_s:
                 violations.append(Violation("holds", stream, f"{part} was freed {late_s:.1f} s late"))
+    return violations
+
+
+def check_moves(pools: Mapping[str, PoolFacts]) -> list[Violation]:
+    """Check the successors of moved reservations. Read the journal as for ``check_all_or_nothing``."""
+    violations: list[Violation] = []
+    named: set[str] = set()
+    for stream, pool in pools.items():
+        for version, successor in pool.moves.items():
+            pool_id, _, part = successor.partition("~")
+            what = f"event {version} names the successor {successor}"
+            if part not in pools.get(f"pool/{pool_id}", PoolFacts()).quantities:
+                violations.append(Violation("moves", stream, f"{what}, which was never granted"))
+            if successor in named:
+                violations.append(Violation("moves", stream, f"{what}, which has another predecessor"))
+            named.add(successor)
     return violations
 
 

@@ -45,6 +45,8 @@ class Granted(NamedTuple):
     expires_at: str = ""
     """Empty for a plain reservation, and for a hold whose answer was lost."""
     resized_to: int = 0
+    moved_to: str | None = None
+    """The successor's id, if the reservation has moved. It is empty if the answer to the move was lost."""
 
     @property
     def can_expire(self) -> bool:
@@ -147,7 +149,7 @@ class PoolModel(Model[PoolSeen]):
                     if is_known:
                         answers += _use_reservation(named, pool_id, operation)
                     else:
-                        answers.append(_unknown(state))
+                        answers.append(_unknown(state, operation.arguments[0]))
                 return answers
             case "describe":
                 return [_describe(state, pool_id)]
@@ -186,7 +188,7 @@ class PoolModel(Model[PoolSeen]):
         yield _new_grant(state, pool_id, operation, part, is_hold=is_hold)
 
 
-def _rejection(state: PoolSeen, code: str, **members: int) -> _Answer:
+def _rejection(state: PoolSeen, code: str, **members: Any) -> _Answer:
     return _Answer(state, {**members, "version": state.version}, code)
 
 
@@ -195,7 +197,7 @@ def _too_late(state: PoolSeen, known: Granted) -> Iterator[_Answer]:
     if known.can_expire:
         yield _rejection(state, "reservation-expired")
     elif not known.held:
-        yield _rejection(state, f"reservation-{known.status}")
+        yield _rejection(state, f"reservation-{known.status}", **_shown_successor(known))
 
 
 def _no_room(state: PoolSeen, quantity: int) -> _Answer | None:
@@ -238,6 +240,13 @@ def _shown_expiry(known: Granted) -> dict[str, str | None]:
     return {}
 
 
+def _shown_successor(known: Granted) -> dict[str, str | None]:
+    """Return the member ``moved_to`` of an answer about a reservation. ``None`` means that it is absent."""
+    if known.moved_to == "":
+        return {}
+    return {"moved_to": known.moved_to}
+
+
 def _stored(state: PoolSeen, part: str, changed: Granted) -> PoolSeen:
     """Return the pool's next version, in which one reservation has changed."""
     reserved = state.reserved + changed.held - state.granted[part].held
@@ -255,6 +264,8 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
             return
     if operation.name == "reservation":
         yield _reservation(state, pool_id, part)
+    elif operation.name == "release" and known.moved_to is not None:
+        yield _rejection(state, "reservation-moved", **_shown_successor(known))
     elif operation.name == "release":
         yield _release(state, pool_id, part, operation.arguments[1], operation.invoked_us)
     elif operation.name == "confirm":
@@ -265,6 +276,10 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
         yield _resize(state, pool_id, part, operation.arguments[1] or known.held)
     elif operation.name == "depart":
         quantity = operation.arguments[1] or known.held
+        successor = ""
+        if operation.outcome is Outcome.REPLIED:
+            successor = operation.value.get("reservation_id", "")
+        ended = ended._replace(moved_to=successor)
         yield _Answer(_stored(state, part, ended), {"quantity": quantity, **_shown_expiry(known)})
     elif operation.name == "expire" and known.can_expire:
         after = _stored(state, part, ended._replace(hold="expired"))
@@ -352,11 +367,15 @@ def _describe(state: PoolSeen, pool_id: str) -> _Answer:
         return _Answer(state, {}, "pool-not-found")
     *attributes, labels = state.attributes
     named = dict(zip(_ATTRIBUTES, [*attributes, dict(labels)], strict=True))
-    return _Answer(state, {**_numbers(state, pool_id), **named})
+    return _Answer(state, {**_numbers(state, pool_id), **named, "closed": state.closed or None})
 
 
-def _unknown(state: PoolSeen) -> _Answer:
-    return _Answer(state, {}, "reservation-not-found")
+def _unknown(state: PoolSeen, part: str) -> _Answer:
+    """A successor is named even after its predecessor is forgotten."""
+    forgotten = state.granted.get(part)
+    if forgotten is None:
+        return _Answer(state, {}, "reservation-not-found")
+    return _Answer(state, _shown_successor(forgotten), "reservation-not-found")
 
 
 def _release(state: PoolSeen, pool_id: str, part: str, quantity: int | None, sent_us: int) -> _Answer:
@@ -387,6 +406,7 @@ def _reservation(state: PoolSeen, pool_id: str, part: str) -> _Answer:
         "held": known.held,
         "status": known.status,
         **_shown_expiry(known),
+        **_shown_successor(known),
     }
     return _Answer(state, members)
 
@@ -406,7 +426,8 @@ def _told(answer: _Answer, operation: Operation) -> PoolSeen | None:
     if answer.code != (operation.code or ""):
         return None
     if answer.code:
-        said = operation.details
+        # Other details may be missing, but not the successor.
+        said = {"moved_to": None, **operation.details}
         return answer.after if all(said.get(name, value) == value for name, value in answer.members.items()) else None
     said = operation.value
     if any(said.get(name) != value for name, value in answer.members.items()):

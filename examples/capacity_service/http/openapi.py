@@ -58,6 +58,9 @@ class ProblemDetails(msgspec.Struct):
     retryable: bool
     index: Annotated[int, msgspec.Meta(ge=0, description="The rejected item of a list, from 0.")] | UnsetType = UNSET
     pool_id: Annotated[str, msgspec.Meta(description="The pool that rejected that item.")] | UnsetType = UNSET
+    moved_to: (
+        Annotated[str, msgspec.Meta(description="The id under which a moved reservation goes on.")] | UnsetType
+    ) = UNSET
 
 
 def _parameter(place: str, name: str, schema: Json) -> Json:
@@ -96,9 +99,9 @@ _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]]
     ("post", "/rpc/pools", PoolRequest, PoolAnswer, (_KEY,), (*_WRITE, 409)),
     ("post", "/rpc/reserve", ReserveRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/reserve-each", ReserveEachRequest, ReserveEachAnswer, (_KEY,), (*_ANY, 413, 415, 429)),
-    ("post", "/rpc/release", ReleaseRequest, ReleaseAnswer, (_KEY,), (*_WRITE, 404)),
+    ("post", "/rpc/release", ReleaseRequest, ReleaseAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/reserve-all", ReserveAllRequest, ReserveAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
-    ("post", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404)),
+    ("post", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/confirm", ConfirmRequest, ReservationAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/confirm-all", ConfirmAllRequest, ConfirmAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("post", "/rpc/change", ChangeRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),

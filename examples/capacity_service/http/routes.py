@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import UTC, datetime
 from enum import Enum
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -34,7 +34,7 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     age_ms,
 )
-from examples.capacity_service.changes import change_reservation, is_from_target
+from examples.capacity_service.changes import Changed, change_reservation, is_from_target
 from examples.capacity_service.domain import PoolNotFound
 from examples.capacity_service.entity import Pool, describe
 from examples.capacity_service.http.deprecated import TRAFFIC, Traffic
@@ -272,23 +272,26 @@ class Calls:
             change = pool.change.options(idempotency_key=key, deadline_s=request[_LEFT_S])
             return await _written(body.pool_id, change(body.change()))
         self.check_upgraded()
+
+        def adjust(deadline_s: float) -> Awaitable[PoolAnswer]:
+            call = pool.adjust.options(idempotency_key=key, deadline_s=deadline_s)
+            return call(body.change(), or_none(body.add_capacity), or_none(body.if_version), or_none(body.closed))
+
         if body.closed is True:
-            await self._allow_newer_events(request)
-        adjust = pool.adjust.options(idempotency_key=key, deadline_s=request[_LEFT_S])
-        call = adjust(body.change(), or_none(body.add_capacity), or_none(body.if_version), or_none(body.closed))
-        return await _written(body.pool_id, call)
+            return await _written(body.pool_id, self._upgrade.write(body.pool_id, adjust, request[_LEFT_S]))
+        return await _written(body.pool_id, adjust(request[_LEFT_S]))
 
     async def reserve(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RESERVE)
         request.match_info[_POOL_ID] = body.pool_id
         key = _key(request, "reserve")
-        if body.hold_s is not UNSET:
-            await self._allow_newer_events(request)
-        call = self._reserve_call(body, key=key, deadline_s=request[_LEFT_S])
-        return await _written(body.pool_id, call)
+        if body.hold_s is UNSET:
+            return await _written(body.pool_id, self._reserve_call(body, key, request[_LEFT_S]))
+        hold = partial(self._reserve_call, body, key)
+        return await _written(body.pool_id, self._upgrade.write(body.pool_id, hold, request[_LEFT_S]))
 
     def _reserve_call(
-        self, item: ReserveRequest, *, key: str | None = None, deadline_s: float | None = None
+        self, item: ReserveRequest, key: str | None = None, deadline_s: float | None = None
     ) -> Coroutine[Any, Any, ReserveAnswer]:
         """Return the call that makes a plain reservation or a hold."""
         pool = self._pool(item.pool_id)
@@ -316,7 +319,7 @@ class Calls:
                 batch.refuse_newer_commands(problem)
             else:
                 if batch.has_holds:
-                    left_s = await self._upgrade.lock_out_old_releases(left_s)
+                    left_s = await batch.prepare_holds(self._upgrade, left_s)
             answer = await batch.run(left_s)
         finally:
             traffic.in_progress -= further
@@ -339,17 +342,20 @@ class Calls:
         body = await self._read(request, _CHANGE)
         key = _key(request, "change")
         to_pool_id = or_none(body.to_pool_id) or body.pool_id
-        await self._allow_newer_events(request)
-        try:
-            changed = await change_reservation(
+
+        def change(deadline_s: float) -> Awaitable[Changed]:
+            return change_reservation(
                 self._system,
                 body.pool_id,
                 body.part,
                 quantity=or_none(body.quantity),
                 to_pool_id=to_pool_id,
                 key=key,
-                deadline_s=request[_LEFT_S],
+                deadline_s=deadline_s,
             )
+
+        try:
+            changed = await self._upgrade.write(to_pool_id, change, request[_LEFT_S])
         except Rejected as rejection:
             if is_from_target(rejection):
                 raise _rejected(to_pool_id, rejection) from rejection
@@ -369,13 +375,16 @@ class Calls:
     async def reserve_all(self, request: web.Request) -> web.Response:
         items = (await self._read(request, _RESERVE_ALL)).reservations
         key = _key(request, "reserve-all")
+
+        def reserve(deadline_s: float) -> Awaitable[tuple[ReserveAnswer, ...]]:
+            calls = [self._reserve_call(item) for item in items]
+            return self._system.atomically(*calls, idempotency_key=key, deadline_s=deadline_s)
+
+        transaction: Awaitable[tuple[ReserveAnswer, ...]]
         if any(item.hold_s is not UNSET for item in items):
-            await self._allow_newer_events(request)
-        transaction = self._system.atomically(
-            *(self._reserve_call(item) for item in items),
-            idempotency_key=key,
-            deadline_s=request[_LEFT_S],
-        )
+            transaction = self._upgrade.write(items[-1].pool_id, reserve, request[_LEFT_S])
+        else:
+            transaction = reserve(request[_LEFT_S])
         return await _all_written(items, transaction, ReserveAllAnswer)
 
     async def release_all(self, request: web.Request) -> web.Response:
@@ -400,9 +409,6 @@ class Calls:
     def check_upgraded(self) -> None:
         """Raise ``Problem`` while a node that lacks the newer commands is a member."""
         self._upgrade.check()
-
-    async def _allow_newer_events(self, request: web.Request) -> None:
-        request[_LEFT_S] = await self._upgrade.lock_out_old_releases(request[_LEFT_S])
 
     async def _read(self, request: web.Request, body: Body[T]) -> T:
         # The usual header needs no parsing.
