@@ -146,6 +146,9 @@ def _trusting_the_reminder():
         yield
 
 
+_plans = {}
+
+
 async def _moving_in_steps(_original, _system, *calls, idempotency_key, **options):
     if calls[-1].handler.name != "arrive":
         return await atomically(*calls, idempotency_key=idempotency_key, **options)
@@ -158,6 +161,11 @@ async def _moving_in_steps(_original, _system, *calls, idempotency_key, **option
             replies += await atomically(call, idempotency_key=key, **options)
         except Rejected as rejection:
             rejection.call_index = index
+            # A retry's departure is answered from its key, so the arrival has to ask for the plan.
+            if "plan" in rejection.details:
+                _plans[idempotency_key] = rejection.details
+            elif isinstance(rejection, domain.PlanNeeded):
+                rejection.details = _plans[idempotency_key]
             for unsent in calls[index + 1 :]:
                 unsent.close()
             raise
