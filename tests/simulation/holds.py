@@ -208,7 +208,7 @@ MUTATIONS = {
     "room to grow": (_with_state("resize", reserved=0), "are reserved of a capacity"),
     "closing": (_with_state("_check_room", closed=False), "in a closed pool"),
     "version": (_wrapping(domain, "adjust", _any_version), "[model]"),
-    "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "[model]"),
+    "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "which was never granted"),
     "moved expiry": (_wrapping(domain, "terms_of_move", _without_expiry), "[model]"),
     "successor": (_naming_successor(None), "[model]"),
     "right successor": (_naming_successor("east~other"), "which was never granted"),
