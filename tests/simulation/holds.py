@@ -21,7 +21,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import SimulatedClusters
 from actorkit.testing.checkers import read_contents
 from actorkit.testing.simulation import stream
-from examples.capacity_service import changes, domain
+from examples.capacity_service import changes, domain, entity
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http import routes
 from examples.capacity_service.http.routes import Calls, Stage, application
@@ -146,8 +146,11 @@ def _trusting_the_reminder():
         yield
 
 
+_plans = {}
+
+
 async def _moving_in_steps(_original, _system, *calls, idempotency_key, **options):
-    if calls[-1].handler.name != "move_in":
+    if calls[-1].handler.name != "arrive":
         return await atomically(*calls, idempotency_key=idempotency_key, **options)
     replies = []
     for index, call in enumerate(calls):
@@ -158,14 +161,34 @@ async def _moving_in_steps(_original, _system, *calls, idempotency_key, **option
             replies += await atomically(call, idempotency_key=key, **options)
         except Rejected as rejection:
             rejection.call_index = index
+            # A retry's departure is answered from its key, so the arrival has to ask for the plan.
+            if "plan" in rejection.details:
+                _plans[idempotency_key] = rejection.details
+            elif isinstance(rejection, domain.PlanNeeded):
+                rejection.details = _plans[idempotency_key]
             for unsent in calls[index + 1 :]:
                 unsent.close()
             raise
     return replies
 
 
-def _any_expiry(check, state, pool_id, part, quantity, terms, now):
-    check(state, pool_id, part, quantity, replace(terms, expires_at=state.reservations[part].expires_at), now)
+def _without_expiry(terms_of_move, *args):
+    return replace(terms_of_move(*args), expires_at=None)
+
+
+def _naming_successor(successor):
+    def release(original, pool, part, quantity, moved_to=None):
+        return original(pool, part, quantity, moved_to and successor)
+
+    return _wrapping(Pool, "_release", release)
+
+
+def _releasing_moved(release, state, *args, **options):
+    return release(replace(state, moved={}), *args, **options)
+
+
+def _hiding_closed(describe, pool_id, state):
+    return describe(pool_id, replace(state, closed=False))
 
 
 def _any_version(adjust, state, wanted, add_capacity, _, closed):
@@ -185,8 +208,12 @@ MUTATIONS = {
     "room to grow": (_with_state("resize", reserved=0), "are reserved of a capacity"),
     "closing": (_with_state("_check_room", closed=False), "in a closed pool"),
     "version": (_wrapping(domain, "adjust", _any_version), "[model]"),
-    "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "[model]"),
-    "moved expiry": (_wrapping(domain, "check_terms", _any_expiry), "[model]"),
+    "atomic move": (_wrapping(ActorSystem, "atomically", _moving_in_steps), "which was never granted"),
+    "moved expiry": (_wrapping(domain, "terms_of_move", _without_expiry), "[model]"),
+    "successor": (_naming_successor(None), "[model]"),
+    "right successor": (_naming_successor("east~other"), "which was never granted"),
+    "release after a move": (_wrapping(domain, "release", _releasing_moved), "[model]"),
+    "shown closing": (_wrapping(entity, "describe", _hiding_closed), "[model]"),
     "key of a change": (_wrapping(changes, "_attempt_key", lambda *_: None), "[P3]"),
     "cursor": (_wrapping(Calls, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
 }
