@@ -81,7 +81,8 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
 
 
 async def halve(tx: Transaction, payer: str, payee: str) -> int:
-    half = await tx.get(SharedTill, payer).cents_now() // 2
+    _, cents = await tx.get(SharedTill, payer).audit()
+    half = cents // 2
     tx.add(tx.get(SharedTill, payer).book("half", -half), tx.get(SharedTill, payee).book("half", half))
     return half
 
@@ -104,7 +105,7 @@ async def test_transact_is_refused_beside_0_5_0_which_reads_its_records_after_a_
             await system.get(SharedTill, payer).fill(8)
             with pytest.raises(Unavailable, match="cannot accept the call"):
                 await system.transact(halve, payer, id_on(system, "e", new=False))
-            assert await system.get(SharedTill, payer).cents_now() == 8
+            assert await audit(system, payer) == [8, 8]
             await system.stop()
             assert await call_old(node, transfer, "t1", "a", "b", 1) == [5, 3]
 

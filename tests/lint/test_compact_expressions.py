@@ -51,7 +51,7 @@ COUNTS_MAX = {
     "actorkit/sharded": 0,
     "actorkit/sharding": 19,
     "actorkit/sql": 19,
-    "actorkit/testing": 278,
+    "actorkit/testing": 275,
     "actorkit/transactions": 35,
     "actorkit/wire": 3,
     "actorkit/workers": 110,

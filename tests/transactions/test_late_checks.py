@@ -1,4 +1,4 @@
-"""Generated runs of ``transact`` over the late, lost and resent hops of ``test_late_hops``, with shared holds.
+"""Generated runs of ``transact`` over the late, lost and resent hops of ``late_links``, with shared holds.
 
 The serializability checker judges them. Each safeguard of a reader is turned off once, to see that it notices.
 """
@@ -11,12 +11,11 @@ from unittest.mock import patch
 import pytest
 
 from actorkit.errors import CallError
-from actorkit.journal.records import GUARD, Refused
 from actorkit.journal.memory import MemoryJournal
-from actorkit.testing.faulty_journal import FaultyJournal, Spoil
-from tests.transactions.bank import Wallet
+from actorkit.journal.records import GUARD, Refused
 from actorkit.testing import ActorSystems
 from actorkit.testing.checkers import Recorder, check_serializable, read_contents
+from actorkit.testing.faulty_journal import FaultyJournal, Spoil
 from actorkit.testing.recorded_transact import RecordedTransact
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import Verdict
@@ -25,7 +24,8 @@ from actorkit.transactions.reader import Reader
 from actorkit.transactions.verifying import verify_journal
 from tests.simulation.accounts import Account, AccountModel, level_out
 from tests.support.waiting import until
-from tests.transactions.test_late_hops import FAULTS, Bank, SlowJournal
+from tests.transactions.bank import Wallet
+from tests.transactions.late_links import FAULTS, Network, SlowJournal
 
 pytestmark = pytest.mark.thorough
 
@@ -36,7 +36,7 @@ class Deciders:
     def __init__(self, system, chance):
         self.system = system
         self.chance = chance
-        self.bank = Bank(system, chance, [f"account/{id}" for id in IDS])
+        self.network = Network(system, chance, [f"account/{id}" for id in IDS])
         self.recorder = Recorder()
         self.results = {}
 
@@ -53,8 +53,8 @@ class Deciders:
             await asyncio.wait([deciding], timeout=chance.choice([0.02, 0.05, 30]))
             await self.ask(f"{tag}-write", [], read[:1], None)
             await self.ask(f"{tag}-look", [], ids[:1], None)
-            while self.bank.stalled:
-                self.bank.stalled.pop()()
+            while self.network.stalled:
+                self.network.stalled.pop()()
             await deciding
 
     async def ask(self, tag, read, moved, key):
@@ -79,7 +79,7 @@ async def play(systems):
     deciders = Deciders(system, chance)
     journal.inner.on_append = lambda _: chance.choice(FAULTS) if chance.random() < 0.05 else None
     await asyncio.gather(*(deciders.client(f"client-{n}") for n in range(chance.choice([1, 2, 3]))))
-    links = deciders.bank.links.values()
+    links = deciders.network.links.values()
     await until(lambda: system.region.memory.all_idle and not any(each.unanswered for each in links), within_s=300)
     await until(lambda: not system.region.services.provided(Holds).readers, within_s=300)
     for id in IDS:

@@ -351,9 +351,9 @@ class Recorder:
         Each of the `calls` is a tuple of the entity, the command or query, and the arguments. `reads` is as in
         `Operation`.
         """
-        all_calls = [*reads, *calls]
-        entity = f"actorkit.transaction/{all_calls[0][0]}"
-        name = "+".join(call[1] for call in all_calls)
+        named = [read[:2] for read in reads] + [call[:2] for call in calls]
+        entity = f"actorkit.transaction/{named[0][0]}"
+        name = "+".join(handler for _, handler in named)
         number = self.invoke(client, entity, name, calls, at_us=at_us, key=key, command_id=command_id)
         plain_reads = tuple(
             (target, query, tuple(plain(list(given))), outcome, plain(value))
