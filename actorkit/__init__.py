@@ -74,6 +74,7 @@ from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 from actorkit.write_tokens import Writes, writes
 
 if TYPE_CHECKING:
+    from actorkit.cli.own_program import system_from_config
     from actorkit.client import Client
     from actorkit.erasure import Erasure, Vault
     from actorkit.limits import Debounce, Limit, Rule
@@ -93,6 +94,7 @@ else:
         "ShardedActor": "sharded",
         "Worker": "workers",
         "Workers": "workers",
+        "system_from_config": "cli.own_program",
     }
     _deprecated_name = _deprecation.deprecated_names(
         __name__,
@@ -207,6 +209,7 @@ __all__ = [
     "step_hook",
     "step_key",
     "step_system",
+    "system_from_config",
     "tune_gc",
     "upcasts",
     "workflow",

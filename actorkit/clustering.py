@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+import structlog
+
 from actorkit._util.clock import Randomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, ConnectionFailed
@@ -16,7 +18,7 @@ from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
-from actorkit.remoting.security import dialable, is_any_address
+from actorkit.remoting.security import advertised, dialable, is_any_address
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
@@ -31,6 +33,8 @@ _SNAPSHOT_FINDINGS: Final = "snapshot-findings"
 """The facts in which a node names the views and the snapshots that have differed from a replay."""
 _VIEWS: Final = "views"
 """The fact in which a node describes the views of its program."""
+
+_log = structlog.get_logger("actorkit.node")
 
 
 class NoTransport:
@@ -48,6 +52,16 @@ class NoTransport:
         pass
 
 
+def check_message_size(store: Store, settings: RemotingSettings) -> None:
+    """Raise ``ConfigurationError`` if a record of the journal might not fit in a message."""
+    largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
+    if settings.wire.message_max_bytes < largest:
+        raise ConfigurationError(
+            f"WireSettings.message_max_bytes is {settings.wire.message_max_bytes}, but the journal's "
+            f"records may need messages of up to {largest} bytes. Set it to at least that size on every node."
+        )
+
+
 def remoting_for(
     node: NodeId,
     store: Store,
@@ -63,12 +77,14 @@ def remoting_for(
 
     Raises ``ConfigurationError`` if an address is invalid, or if a record of the journal might not fit in a message.
     """
-    largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
-    if settings.wire.message_max_bytes < largest:
-        raise ConfigurationError(
-            f"WireSettings.message_max_bytes is {settings.wire.message_max_bytes}, but the journal's "
-            f"records may need messages of up to {largest} bytes. Set it to at least that size on every node."
-        )
+    check_message_size(store, settings)
+    if advertise and transport is None:
+        try:
+            advertise = advertised(advertise)
+        except ConfigurationError as error:
+            # Nobody dials a lone node, so this must not stop one.
+            _log.warning("node.doubtful_setting", place="advertise=", why=str(error))
+            advertise = None
     listen = listen or f"{store.local_host}:0"
     host, _, port = listen.rpartition(":")
     if not advertise and is_any_address(listen):

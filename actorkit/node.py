@@ -23,6 +23,7 @@ from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprec
 from actorkit._util.forks import this_process
 from actorkit._util.life_cycle import LifeCycle, Phase, despite_cancellation
 from actorkit._util.loops import check_loop
+from actorkit._util.stray_text import variable
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
@@ -134,7 +135,8 @@ class ActorSystem:
             does not connect to other clients.
         listen: The `host:port` on which to listen for other nodes. Defaults to a free port on the address through which
             this machine reaches the journal.
-        advertise: The `host:port` that other nodes use to reach this one, if it differs from `listen`.
+        advertise: The `host:port` that other nodes use to reach this one, if it differs from `listen`. A host alone
+            gets the port on which this node listens.
         tls: TLS contexts that encrypt the traffic between nodes. See `actorkit.remoting.mutual_tls`.
         labels: Facts about this node that other nodes see in `Member`, such as its HTTP address. They are read when the
             system starts.
@@ -213,14 +215,12 @@ class ActorSystem:
         clock = clock or SystemClock()
         randomness = randomness or SystemRandomness()
         if operations is None:
-            operations = os.environ.get("ACTORKIT_OPERATIONS", "")
+            operations = variable("ACTORKIT_OPERATIONS") or ""
         self.store: Store = store_for(journal)
         self.settings = settings
-        self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
+        self._console = console or variable("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):
-            raise ConfigurationError(
-                f"console= or ACTORKIT_CONSOLE is {self._console!r}. Use 'on', 'read-only' or 'off'."
-            )
+            raise ConfigurationError("console= or ACTORKIT_CONSOLE must be 'on', 'read-only' or 'off'.")
         self._options = NodeOptions(
             shards=shards,
             entities=tuple(dict.fromkeys((*entities, *singletons))),
@@ -234,9 +234,7 @@ class ActorSystem:
             tls=tls,
             labels={} if labels is None else labels,
             operations=operations,
-            operations_access=checked_access(
-                operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local"
-            ),
+            operations_access=checked_access(operations_access or variable("ACTORKIT_OPERATIONS_ACCESS") or "local"),
             make_console=None if self._console == "off" else self._make_console,
             clock=clock,
             randomness=randomness,

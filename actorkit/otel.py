@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from actorkit import __version__
 from actorkit._util.extras import missing_package
 from actorkit._util.spans import tracing
+from actorkit._util.version import __version__
 from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE, Origin, Trace, link_time_us

@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote, unquote_plus
 
 from actorkit._postgres.dsn import postgres_body
+from actorkit._util.redaction import shown
+from actorkit._util.stray_text import stray_text_in
 from actorkit.errors import ConfigurationError
 
 _NAME_MAX_BYTES: Final = 63
@@ -70,6 +72,16 @@ _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
 """Maps libpq parameters to the values that actorkit accepts for them. These parameters are only validated. An empty
 tuple means that every value is rejected.
 """
+_TLS_VERSIONS: Final = ("TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3", "MINIMUM_SUPPORTED", "MAXIMUM_SUPPORTED")
+_CHOICES: Final = {
+    "sslmode": ("disable", "allow", "prefer", "require", "verify-ca", "verify-full"),
+    "sslnegotiation": ("postgres", "direct"),
+    "gsslib": ("gssapi", "sspi"),
+    "ssl_min_protocol_version": _TLS_VERSIONS,
+    "ssl_max_protocol_version": _TLS_VERSIONS,
+}
+"""The values of the parameters that the driver would check only when it connects."""
+_HOST_NAME: Final = re.compile(r"[/@].*|[\w.:%-]*")
 
 
 class Host(NamedTuple):
@@ -116,9 +128,20 @@ def check_schema_name(name: str) -> str:
     size = len(name.encode(errors="replace"))
     if not 0 < size <= _NAME_MAX_BYTES or "\0" in name or name.startswith("pg_") or name == "$user":
         raise ConfigurationError(
-            f"{name!r} cannot be the name of a schema. Use 1 to {_NAME_MAX_BYTES} bytes that do not begin with pg_."
+            f"{shown(name)!r} cannot be the name of a schema. Use 1 to {_NAME_MAX_BYTES} bytes that do not "
+            "begin with pg_."
         )
     return name
+
+
+def check_new_schema(name: str) -> None:
+    """Raise ``ConfigurationError`` if a schema that is about to be created has stray text in its name."""
+    stray = stray_text_in(name)
+    if stray is not None:
+        raise ConfigurationError(
+            f"The schema in the PostgreSQL URL has {stray}. It would be a new, empty schema. Write the name itself. If "
+            "it is meant as it stands, create the schema first."
+        )
 
 
 def parse_address(url: str, environment: Mapping[str, str] = os.environ) -> Address:
@@ -145,6 +168,7 @@ def parse_address(url: str, environment: Mapping[str, str] = os.environ) -> Addr
     if read_only:
         given.pop("target_session_attrs", None)
     _check_values(given)
+    _check_choices(given)
     hosts = _hosts(given)
     fallback_name = given.pop("fallback_application_name", "actorkit")
     timeout_s = max(_number(given.pop("connect_timeout", "0"), "connect_timeout"), 0)
@@ -234,6 +258,12 @@ def _hosts(given: dict[str, str]) -> tuple[Host, ...]:
             raise ConfigurationError("hostaddr in the PostgreSQL URL is not supported with verify-full. Remove it.")
         names = addresses
     hosts = names.split(",")
+    # One usable host is enough to connect.
+    if not any(_HOST_NAME.fullmatch(name) for name in hosts):
+        raise ConfigurationError(
+            "The host of the PostgreSQL URL is no host name, IP address or directory. If it is a placeholder such as "
+            "${NAME}, write the host itself."
+        )
     ports = [_number(port, "port") if port else None for port in given.pop("port", "").split(",")]
     if len(ports) not in (1, len(hosts)) or any(port is not None and not 0 < port < 65536 for port in ports):
         raise ConfigurationError("The PostgreSQL URL needs one port from 1 to 65535, or one for each host.")
@@ -249,6 +279,18 @@ def _check_values(given: dict[str, str]) -> None:
         if name in given and given.pop(name) not in supported:
             remedy = f"Use {' or '.join(supported)}, or remove it." if supported else "Remove it."
             raise ConfigurationError(f"The parameter {name} of the PostgreSQL URL is not supported as given. {remedy}")
+
+
+def _check_choices(given: Mapping[str, str]) -> None:
+    for name, choices in _CHOICES.items():
+        if name not in given or (choices is _TLS_VERSIONS and given.get("sslmode") == "disable"):
+            continue
+        # The driver also takes an underscore for a hyphen or a point.
+        spellings = {*choices, *(re.sub(r"[.-]", "_", each) for each in choices)}
+        if given[name] not in spellings:
+            raise ConfigurationError(
+                f"The parameter {name} of the PostgreSQL URL, or its PG variable, must be one of {', '.join(choices)}."
+            )
 
 
 def _flag(given: dict[str, str], name: str) -> bool:

@@ -6,6 +6,8 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
+from actorkit._util.stray_text import tidied
+
 PasswordSource: TypeAlias = Callable[[], str | Awaitable[str]]
 """A function that returns the password for a new connection. A plain function runs in a thread, so it may block."""
 
@@ -19,9 +21,7 @@ def postgres_body(text: str) -> tuple[bool, str] | None:
     Return ``None`` if the text does not name a PostgreSQL database. Surrounding white space and quotes, as from an
     ``.env`` file, are ignored.
     """
-    text = text.strip()
-    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        text = text[1:-1]
+    text = tidied(text)
     if scheme := _URL.match(text):
         return True, text[scheme.end() :]
     return (False, text) if re.match(r"\w+\s*=", text) and _PAIRS.search(text) else None

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
-from actorkit._postgres.address import parse_address
+from actorkit._postgres.address import check_new_schema, parse_address
 from actorkit._postgres.driver import FAILURES, asyncpg, identifier, raise_if_closed
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.pool import Pool
@@ -61,6 +61,7 @@ def create_engine(url: str, *, settings: Timeouts, password: PasswordSource | No
             quoted = identifier(address.schema)
             # IF NOT EXISTS would need the privilege to create it even where it exists.
             if connection.scalar(sa.select(sa.func.to_regnamespace(quoted).is_(None))):
+                check_new_schema(address.schema)
                 connection.exec_driver_sql(f"CREATE SCHEMA {quoted}")
 
     def disposed(_: sa.Engine) -> None:

@@ -1,4 +1,4 @@
-"""Removes passwords from database URLs before they are shown."""
+"""Removes passwords from database URLs, and hides values of an unknown form, before they are shown."""
 
 from __future__ import annotations
 
@@ -8,14 +8,38 @@ from typing import Final
 _PARAMETER: Final = re.compile(r"(?:password|pwd)\s*=", re.IGNORECASE)
 _SCHEME: Final = re.compile(r"""[\s"']*(?:\w+[= ]["']?)?[\w+:]*?:/+""")
 _PORTS: Final = re.compile(r"(?:(?:\[[^\]]*\]|[^:,]*)(?::\d*)?(?:,|$))*")
+_URL: Final = re.compile(r"""[\s"']*[A-Za-z][\w+]*(?::[\w+]+)?:/+""")
+_PAIRS: Final = re.compile(r"""[\s"']*(?:host|hostaddr|port|dbname|user|service|password|sslmode)\s*=""")
+_RECORD: Final = re.compile(r"""["']\s*:""")
+_PLAIN: Final = re.compile(r"[\w .,/~*+:\[\]-]{0,255}")
+_HIDDEN: Final = "***"
+
+
+def shown(text: str) -> str:
+    """Return a name, a path or an address as it is, and ``***`` for anything else, which may be a misplaced secret."""
+    if _PLAIN.fullmatch(text) and "://" not in text and "-----" not in text:
+        return text
+    return _HIDDEN
 
 
 def redact(url: str) -> str:
     """Returns a URL or a ``key=value`` connection string with ``***`` in place of its password.
 
     The text may be malformed, so that the end of the password is unknown. Everything that may belong to the password
-    is hidden: up to the last ``@``, and all that follows ``password=``.
+    is hidden: up to the last ``@``, and all that follows ``password=``. A text of any other form, such as
+    the JSON record of a secret store, is hidden as a whole.
     """
+    start = _URL.match(url)
+    if start is None and _PAIRS.match(url) is None:
+        return _HIDDEN
+    if _RECORD.search(url) is None:
+        return _without_password(url)
+    if start is None:
+        return _HIDDEN
+    return start.group() + _HIDDEN
+
+
+def _without_password(url: str) -> str:
     parameter = _PARAMETER.search(url)
     end = parameter.end() if parameter else len(url)
     tail = "***" if parameter else ""

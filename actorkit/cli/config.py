@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
@@ -17,9 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
 
 import click
 
+from actorkit import logs
 from actorkit._postgres.address import parse_address
 from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.stray_text import as_meant, stray_text_in, tidied
 from actorkit.cli.config_file import UNDECODED, ConfigError, Given, Key, Layer, read_entries, read_text, why_unreadable
+from actorkit.cli.config_options import URL_KEYS
 from actorkit.cli.config_values import Setting, changed, settings_in
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
@@ -40,6 +45,8 @@ _LOCKS: Final = ("postgres", "lock_directory")
 _LOCKS_VARIABLE: Final = "ACTORKIT_LOCK_DIRECTORY"
 _FUNCTION: Final = re.compile(r"[\w.]+:\w+")
 
+_log = logs.get_logger("actorkit.node")
+
 
 def variable_of(key: Key) -> str:
     """Return the environment variable for a key, such as ``ACTORKIT_SHARDING__PASSIVATE_AFTER_S``."""
@@ -57,9 +64,12 @@ class Config:
         """Return a value. An empty variable counts as unset, because Compose passes an unset one so."""
         variable = variable_of(key)
         value = self.environment.get(variable)
-        if value or (may_be_empty and value is not None):
-            return Given(value, variable, Layer.ENVIRONMENT)
-        return self.entries.get(key)
+        given = self.entries.get(key)
+        if value is not None and (may_be_empty or tidied(value)):
+            given = Given(value, variable, Layer.ENVIRONMENT)
+        if given is None or not isinstance(given.value, str) or key[0] in URL_KEYS:
+            return given
+        return replace(given, value=as_meant(given.value))
 
     def text(self, name: str) -> Given | None:
         """Return the value of an option that takes text."""
@@ -77,7 +87,7 @@ class Config:
                 found[key] = given
         # This older variable is the default of the setting, but like every variable it overrides the file.
         if _LOCKS in found and variable_of(_LOCKS) not in self.environment and _LOCKS_VARIABLE in self.environment:
-            found[_LOCKS] = Given(self.environment[_LOCKS_VARIABLE], _LOCKS_VARIABLE, Layer.ENVIRONMENT)
+            found[_LOCKS] = Given(as_meant(self.environment[_LOCKS_VARIABLE]), _LOCKS_VARIABLE, Layer.ENVIRONMENT)
         return found
 
     def settings(self, defaults: S, *within: str) -> S:
@@ -110,10 +120,31 @@ class Config:
             return None
         return cast("int", Setting("shards", int, is_optional=False, default=None).convert(given))
 
+    def place_of_url(self, database: Database, url: str) -> str:
+        """Return where a URL of the running command comes from."""
+        configured = self.given((database,))
+        if configured is not None and configured.value == url:
+            return configured.place
+        context = click.get_current_context(silent=True)
+        if context is not None:
+            for each in context.command.params:
+                # The argument `url` is the journal, which may also have been given as --journal.
+                is_other = isinstance(each, click.Argument) and each.name != "url"
+                if is_other and context.params.get(str(each.name)) == url:
+                    return each.human_readable_name
+        return f"--{database}"
+
+    def checked_journal(self, url: str) -> Store:
+        """Check a journal's URL, and that its driver is installed. Return a store with the default settings."""
+        place = self.place_of_url("journal", url)
+        with placed(place):
+            store = journal_from_url(url)
+        doubt_url(place, url)
+        return store
+
     def store(self, url: str, password: PasswordSource | None) -> Store:
         """Create the store for a URL, with the settings of its engine. The store is not opened."""
-        # This checks the URL, and that its driver is installed.
-        plain = journal_from_url(url)
+        plain = self.checked_journal(url)
         if postgres_body(url) is not None:
             from actorkit.journal.postgres import PostgresJournal
 
@@ -125,20 +156,63 @@ class Config:
 
         return SqliteJournal(local.file, settings=self.settings(SqliteSettings(), "sqlite"))
 
-    def system_settings(self) -> SystemSettings:
+    def engine(self, url: str, engine_of: Callable[..., S]) -> S:
+        """Create the engine for the projections' database. The caller imports ``engine_of``, which needs an extra."""
+        place = self.place_of_url("database", url)
+        with placed(place):
+            engine = engine_of(url, password=self.password("database", url))
+        doubt_url(place, url)
+        return engine
+
+    def system_settings(self, defaults: SystemSettings = SystemSettings()) -> SystemSettings:  # noqa: B008 - frozen
         """Return the settings of an ``ActorSystem``."""
-        given = self.given_settings(SystemSettings())
-        settings = changed(SystemSettings(), given)
+        given = self.given_settings(defaults)
+        settings = changed(defaults, given)
         lease_s = settings.cluster.lease_s
         announce_s = settings.cluster.announce_s
         # A user who changes one of the two gets healthy nodes that take each other for dead.
-        if not 0 < announce_s <= lease_s / 3 + 1e-9:
-            places = [given[key].place for key in (("cluster", "lease_s"), ("cluster", "announce_s")) if key in given]
+        places = [given[key].place for key in (("cluster", "lease_s"), ("cluster", "announce_s")) if key in given]
+        if places and not 0 < announce_s <= lease_s / 3 + 1e-9:
             raise ConfigError(
                 f"cluster.announce_s ({announce_s:g}) must be positive, and at most a third of cluster.lease_s "
                 f"({lease_s:g}). Check {'; '.join(places)}."
             )
         return settings
+
+
+@contextmanager
+def placed(place: str) -> Generator[None]:
+    """Report a ``ConfigurationError`` of the block as a mistake in the value at ``place``."""
+    try:
+        yield
+    except ConfigurationError as error:
+        message = f"{place}: {error}"
+        if isinstance(error.__cause__, ModuleNotFoundError):  # The value is right, but an extra is missing.
+            raise click.ClickException(message) from None
+        raise ConfigError(message) from None
+
+
+def doubt(place: str, why: str) -> None:
+    """Warn of a value that is probably a mistake, but may work."""
+    import structlog
+
+    if not structlog.is_configured():  # Its default would write to stdout, which may be JSON.
+        logs.configure(level="WARNING")
+    _log.warning("node.doubtful_setting", place=place, why=why)
+
+
+def doubt_url(place: str, url: str) -> None:
+    """Warn of stray text in a PostgreSQL URL. Only the server knows whether it has such a role, password or name."""
+    if postgres_body(url) is None:
+        return
+    address = parse_address(url)
+    for part, value in (("role", address.user), ("database", address.database), ("schema", address.schema)):
+        stray = stray_text_in(value or "")
+        if stray is not None:
+            doubt(place, f"The name of the {part} has {stray}. Write the name itself.")
+    # Any other form may be a part of a random password.
+    if re.fullmatch(r"\$\{\w+\}|\$\(\w+\)|\$[A-Z]+_[A-Z_]+", address.password or ""):
+        doubt(place, "The password is a placeholder, which actorkit does not expand. Give a password file instead.")
 
 
 def _has_password(url: str) -> bool:
@@ -225,6 +299,7 @@ def current_password(source: PasswordSource) -> str:
 
 def load(file: str | None) -> Config:
     """Read the file, if there is one."""
+    file = as_meant(file or "")
     if not file:
         return Config({})
     return Config(read_entries(Path(file)))

@@ -17,6 +17,8 @@ from typing import Any, Final, TypeAlias, cast
 
 import click
 
+from actorkit._util.redaction import shown
+
 Key: TypeAlias = tuple[str, ...]
 """The tables that hold a value, and its name, such as ``("sharding", "passivate_after_s")``."""
 
@@ -29,7 +31,6 @@ _MARKS: Final = (
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
 )
 _POSITION: Final = re.compile(r"\(at line (\d+), column \d+\)")
-_PLACEHOLDER: Final = re.compile(r"\$\{[^{}]+\}")
 _QUOTED: Final = re.compile(r""" (?:'.*'|".*"|\(.*\))""")
 
 
@@ -96,7 +97,10 @@ def read_entries(file: Path) -> dict[Key, Given]:
         text = read_text(file)
     except (OSError, ValueError) as error:
         why = why_unreadable(error)
-        raise ConfigError(f"The configuration file {file.absolute()} cannot be read: {why}.") from None
+        name = "of --config or ACTORKIT_CONFIG"
+        if shown(str(file)) == str(file):
+            name = str(file.absolute())
+        raise ConfigError(f"The configuration file {name} cannot be read: {why}.") from None
     try:
         # A Decimal keeps its zeros, so that 10.000 need not pass for the whole number 10.
         values = dict(_flattened(tomllib.loads(text, parse_float=Decimal)))
@@ -109,12 +113,6 @@ def read_entries(file: Path) -> dict[Key, Given]:
         place = f"{file}, line {lines[written]}: {'.'.join(written)}"
         if UNDECODED in str(value):
             raise ConfigError(f"{place} has a character in an unknown encoding. Save the file as UTF-8.")
-        if _PLACEHOLDER.search(str(value)):
-            # Taken as it stands, such a URL would open a new, empty journal.
-            raise ConfigError(
-                f"{place} has a ${{...}}, but the file does not expand variables. Write the value itself, or remove "
-                "the key and set its ACTORKIT_ variable."
-            )
         if key in entries:
             raise ConfigError(f"{place} is set twice. Remove it, or {entries[key].place}.")
         entries[key] = Given(value, place)

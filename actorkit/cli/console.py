@@ -18,6 +18,7 @@ from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
 from actorkit.cli.config import current_config
+from actorkit.cli.config_options import TidyOption
 from actorkit.cli.modules import import_entity_class
 from actorkit.cli.opened import journal_option, operator_system, with_journal
 from actorkit.cli.user_code import import_modules
@@ -50,6 +51,7 @@ _SHUTDOWN_S: Final = 1.0
 @click.option(
     "--database",
     "databases",
+    cls=TidyOption,
     metavar="URL",
     multiple=True,
     envvar="ACTORKIT_DATABASE",
@@ -66,6 +68,7 @@ _SHUTDOWN_S: Final = 1.0
 @click.option(
     "--operations-access",
     "access",
+    cls=TidyOption,
     type=click.Choice(("local", "token")),
     default="local",
     show_default=True,
@@ -151,7 +154,7 @@ def _engine(url: str) -> Any:
         from actorkit.projection.engine import engine_of
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_package("--database", error.name, extra="tables")) from error
-    return engine_of(url, password=current_config().password("database", url))
+    return current_config().engine(url, engine_of)
 
 
 @asynccontextmanager

@@ -79,6 +79,7 @@ def diff(
 
     logs.configure(level="WARNING")
     try:
+        current_config().checked_journal(journal)
         report = asyncio.run(compare(_password(journal)))
     except click.ClickException as error:
         raise _NotCompared(error.message) from None

@@ -9,11 +9,13 @@ from contextlib import suppress
 import click
 
 from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.config_options import TidyOption
 from actorkit.cli.opened import as_json, print_table, table_of
 from actorkit.erasure import Erasure, Vault
 
 _vault = click.option(
     "--vault",
+    cls=TidyOption,
     metavar="URL",
     envvar="ACTORKIT_VAULT",
     show_envvar=True,
@@ -23,6 +25,7 @@ _vault = click.option(
 _list = click.option(
     "--erasures",
     "list_url",
+    cls=TidyOption,
     metavar="URL",
     envvar="ACTORKIT_ERASURES",
     show_envvar=True,

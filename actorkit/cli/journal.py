@@ -44,7 +44,7 @@ from actorkit.journal.sqlite.backup import archive_location, back_up, damage_in
 from actorkit.journal.sqlite.backup import restore as restore_file
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.tools.survey import FAULTS_MAX, retried
-from actorkit.journal.urls import journal_from_url, redact
+from actorkit.journal.urls import redact
 from actorkit.operations.access import read_token, rotate_token
 from actorkit.persistence.known_schemas import MODULE, state_actor_names
 from actorkit.persistence.pending import damaged_calls
@@ -273,7 +273,7 @@ def restore(url: str, file: Path, others: tuple[str, ...]) -> None:
 
 
 def _with_file(url: str, work: Callable[[Path], T]) -> T:
-    local = parts_of(journal_from_url(url)).local_file
+    local = parts_of(current_config().checked_journal(url)).local_file
     if local is None:
         raise click.ClickException("This command is for SQLite and PostgreSQL journals. Check the URL.")
     try:

@@ -16,9 +16,11 @@ from typing import Any, Final, TypeVar, cast
 import click
 from click.core import ParameterSource
 
-from actorkit._util.redaction import redact
-from actorkit.cli.config import Config, config_option, current_config, load, use, variable_of
+from actorkit._util.redaction import redact, shown
+from actorkit._util.stray_text import tidied
+from actorkit.cli.config import Config, config_option, current_config, doubt, load, use, variable_of
 from actorkit.cli.config_file import ConfigError, Given, Key, Layer
+from actorkit.cli.config_options import URL_KEYS, expected_of, is_list, set_variable_of, variables_of
 from actorkit.cli.config_values import settings_in
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
@@ -29,7 +31,18 @@ F = TypeVar("F", bound=Callable[..., Any])
 _COMMANDS: Final = ("node", "worker")
 """The tables whose keys apply to one command only."""
 _OTHER_VARIABLES: Final = frozenset(
-    f"ACTORKIT_{name}" for name in ("ARCHIVE", "ERASURES", "LOCK_DIRECTORY", "OPERATOR", "SLOT", "TOKEN_FILE", "VAULT")
+    f"ACTORKIT_{name}"
+    for name in (
+        "ARCHIVE",
+        "BASE_HTTP",
+        "ERASURES",
+        "LOCK_DIRECTORY",
+        "NODES",
+        "OPERATOR",
+        "SLOT",
+        "TOKEN_FILE",
+        "VAULT",
+    )
 )
 """The variables that the library or another command reads."""
 _SERVICE_LINK: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
@@ -39,10 +52,14 @@ _SERVICE_LINK: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_
 class MemberCommand(click.Command):
     """A command that reads all its options from the file too, and names the place of a wrong value."""
 
-    def __init__(self, *args: Any, shares_file_with: click.Command | None = None, **kwargs: Any) -> None:
+    def __init__(
+        self, *args: Any, shares_file_with: click.Command | None = None, is_lenient: bool = False, **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.known = {**_options_of(shares_file_with or self), **_options_of(self)}
         """The options that may stand in the file, by key."""
+        self.is_lenient = is_lenient
+        """Whether a number in the file may stand for text, as in ``name = 1``."""
 
     def get_help(self, ctx: click.Context) -> str:
         ctx.default_map = None  # After --config, the help would show the file's values as the defaults.
@@ -55,10 +72,9 @@ class MemberCommand(click.Command):
             advice = "Give it on the command line, in the environment, or in the file that --config names."
             raise click.MissingParameter(advice, ctx, error.param) from None
         except click.BadParameter as error:
-            if error.param is None or _is_typed(ctx, error.param):
+            if error.param is None:
                 raise
-            # click's own message quotes the value, which may be a private key in place of its file's name.
-            raise ConfigError(f"{_place(ctx, error.param)} must be {_expected(error.param)}.") from None
+            raise ConfigError(f"{_place(ctx, error.param)} must be {expected_of(error.param)}.") from None
 
 
 def _options_of(command: click.Command) -> dict[str, click.Parameter]:
@@ -70,36 +86,6 @@ def _options_of(command: click.Command) -> dict[str, click.Parameter]:
     }
 
 
-def _is_list(option: click.Parameter) -> bool:
-    return option.multiple or option.nargs == -1
-
-
-def _variables(option: click.Parameter) -> list[str]:
-    if isinstance(option.envvar, str):
-        return [option.envvar]
-    return list(option.envvar or ())
-
-
-def _expected(option: click.Parameter) -> str:
-    kind: Any = option.type
-    if isinstance(kind, click.Choice):
-        return f"one of {', '.join(cast('Any', kind).choices)}"
-    if isinstance(kind, click.Path):
-        return "the path of a readable file"
-    if isinstance(kind, click.IntRange | click.FloatRange):
-        text = f"a number from {kind.min}"
-        if isinstance(kind, click.IntRange):
-            text = f"a whole number from {kind.min}"
-        elif str(option.name).endswith("_s"):
-            text = f"a number of seconds from {kind.min}"
-        if kind.max is not None:
-            text += f" to {kind.max}"
-        return text
-    if _is_list(option):
-        return "a list of texts in quotes"
-    return "text in quotes"
-
-
 def _is_typed(context: click.Context, option: click.Parameter) -> bool:
     return context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
 
@@ -107,10 +93,12 @@ def _is_typed(context: click.Context, option: click.Parameter) -> bool:
 def _place(context: click.Context, option: click.Parameter) -> str:
     """Return where an option has its value from: a variable, a line of the file, or else the command line."""
     if not _is_typed(context, option):
-        for variable in _variables(option):
-            # An empty address turns the operations port off. Any other empty variable counts as unset.
-            if os.environ.get(variable) or (option.name == "operations" and variable in os.environ):
-                return variable
+        variable = set_variable_of(option)
+        if variable is not None:
+            return variable
+        # An empty address turns the operations port off. Any other empty variable counts as unset.
+        if option.name == "operations" and "ACTORKIT_OPERATIONS" in os.environ:
+            return "ACTORKIT_OPERATIONS"
         entry = current_config().entries.get((str(option.name),))
         if entry is not None:
             return entry.place
@@ -166,7 +154,7 @@ def _read(context: click.Context, _: click.Parameter, file: str | None) -> None:
     defaults: dict[str, object] = {}
     for name, option in _options_of(command).items():
         if (name,) in config.entries:
-            defaults[name] = _as_typed(option, config.entries[name,])
+            defaults[name] = _as_typed(option, config.entries[name,], is_lenient=command.is_lenient)
     if "ACTORKIT_OPERATIONS" in os.environ:
         defaults.pop("operations", None)  # click would take the file's value in place of an empty variable.
     context.default_map = defaults
@@ -177,6 +165,7 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
     if not entries:
         return {}
     known = _known_keys(command, with_projection=any("projection" in key[:2] for key in entries))
+    former = _former_keys(command)
     shared: dict[Key, Given] = {}
     own: dict[Key, Given] = {}
     for key, given in entries.items():
@@ -185,12 +174,15 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
         inner = key
         if is_scoped:
             inner = tuple(rest)
+        inner = former.get(inner, inner)
         if inner not in known:
             raise ConfigError(f"{given.place} {_why_unknown(inner, _known_keys(command, with_projection=True))}")
         if key == ("serve",):
             raise ConfigError(f"{given.place} must stand under [worker], or under [node] if nodes also run the steps.")
         if not is_scoped:
-            shared[key] = given
+            if inner in shared:
+                doubt(shared[inner].place, f"It is ignored, because {given.place} is the same option. Remove one.")
+            shared[inner] = given
         elif table == command.name:
             if len(inner) == 1 and inner[0] not in _options_of(command):
                 raise ConfigError(
@@ -200,20 +192,29 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
     return shared | own
 
 
-def _as_typed(option: click.Parameter, given: Given) -> str | list[str]:
+def _former_keys(command: MemberCommand) -> dict[Key, Key]:
+    """Return the key for each further spelling of an option, such as ``listen`` for ``remoting``."""
+    return {
+        (flag.lstrip("-").replace("-", "_"),): (name,)
+        for name, option in command.known.items()
+        for flag in option.opts[1:]
+    }
+
+
+def _as_typed(option: click.Parameter, given: Given, *, is_lenient: bool) -> str | list[str]:
     """Return a value of the file as it would stand on the command line, so that click checks both alike."""
     value = given.value
-    if _is_list(option):
+    if option.type is click.UNPROCESSED:
+        return str(value)
+    if is_list(option):
         items = cast("list[object]", value) if isinstance(value, list) else [value]
         if all(isinstance(each, str) for each in items):
             return [str(each) for each in items]
     elif isinstance(value, str):
         return value
-    elif type(value) in (int, Decimal) and isinstance(option.type, click.IntRange | click.FloatRange):
-        text = str(value)
-        if text.lstrip("-") != "NaN":  # click takes it for a number within any range.
-            return text
-    raise ConfigError(f"{given.place} must be {_expected(option)}.")
+    elif type(value) in (int, Decimal) and (is_lenient or isinstance(option.type, click.IntRange | click.FloatRange)):
+        return str(value)
+    raise ConfigError(f"{given.place} must be {expected_of(option)}.")
 
 
 def setting_groups(*, with_projection: bool) -> Iterator[tuple[Key, object]]:
@@ -253,7 +254,7 @@ def _why_unknown(key: Key, known: list[Key]) -> str:
     close = close or difflib.get_close_matches(".".join(key).lower(), names, n=1)
     if close:
         return f"is unknown. Did you mean {' or '.join(close)}?"
-    return "is unknown. The keys are the options in `actorkit node --help`, and those in docs/reference/settings.md."
+    return "is unknown. The keys are the options in the command's --help, and those in docs/reference/settings.md."
 
 
 def _is_service_link(name: str) -> bool:
@@ -271,7 +272,7 @@ def unknown_variables() -> dict[str, str | None]:
     command = click.get_current_context().command
     assert isinstance(command, MemberCommand)
     known = {"ACTORKIT_CONFIG", *_OTHER_VARIABLES, *(variable_of((name,)) for name in command.known)}
-    known.update(variable for option in command.known.values() for variable in _variables(option))
+    known.update(variable for option in command.known.values() for variable in variables_of(option))
     ours = [name for name in os.environ if name.upper().startswith("ACTORKIT_") and name not in known]
     ours = [name for name in ours if not _is_service_link(name)]
     known.update(map(variable_of, _setting_keys(with_projection=any("PROJECTION" in name.upper() for name in ours))))
@@ -296,20 +297,23 @@ def checked_settings(config: Config) -> dict[Key, Given]:
 
 
 def described() -> Iterator[str]:
-    """Yield a line for each value that the user has set, with its place. Passwords in URLs are hidden."""
+    """Yield a line for each value that the user has set, with its place. A value of an unknown form is hidden."""
     context = click.get_current_context()
     for name, option in _options_of(context.command).items():
         place = _place(context, option)
         if _is_typed(context, option) or not place.startswith(("--", "MODULE")):
             value = context.params[name]
-            text = " ".join(value) if _is_list(option) else str(value)
             if "password" in name:
                 text = "***"  # It may be the password itself, by mistake.
-            elif name in ("journal", "database"):
-                text = redact(text)
+            elif name in URL_KEYS:
+                text = redact(tidied(value))
+            elif is_list(option):
+                text = " ".join("=".join(map(shown, each.split("=", 1))) for each in value)
+            else:
+                text = shown(str(value))
             yield _line(name, text, place)
     for key, given in checked_settings(current_config()).items():
-        yield _line(".".join(key), given.value, given.place)
+        yield _line(".".join(key), shown(str(given.value)), given.place)
 
 
 def _line(name: str, value: object, place: str) -> str:

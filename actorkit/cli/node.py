@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import re
 import sys
@@ -21,13 +20,14 @@ from actorkit.built_in import JOB_TYPES
 from actorkit.cli.api_server import ApiServer
 from actorkit.cli.config import current_config
 from actorkit.cli.config_file import ConfigError
+from actorkit.cli.config_options import env_option
 from actorkit.cli.member_config import MemberCommand, blaming, member_config_option, place_of
 from actorkit.cli.node_projections import import_projections, projections_of
 from actorkit.cli.opened import journal_option
 from actorkit.cli.serving import (
     CommandSystem,
     Lifetime,
-    env_option,
+    check_http,
     member_options,
     modules_argument,
     password_options,
@@ -42,7 +42,6 @@ from actorkit.cli.user_code import import_modules, module_name, named
 from actorkit.http.hosting.host import HostOptions
 from actorkit.node import ActorSystem
 from actorkit.process import run
-from actorkit.remoting.security import host_and_port
 from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
@@ -152,8 +151,6 @@ def node(
     In the file of --config, --leave-delay-s is the key leave_delay_s, and the MODULEs are the list `modules`. A setting
     such as passivate_after_s stands in its table, [sharding], or in ACTORKIT_SHARDING__PASSIVATE_AFTER_S.
     """
-    if math.isnan(leave_delay_s):
-        raise click.BadParameter("Give a number of seconds.", param_hint=place_of("leave_delay_s"))
     if api is None and click.get_current_context().get_parameter_source("http") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--http is the address of an API. Name the API with --api MODULE:NAME.")
     http_in_file = current_config().entries.get(("http",))
@@ -206,7 +203,7 @@ def node(
         with blaming("api"):
             server = ApiServer(make_api, system, hosting)
         with blaming("http"):
-            host_and_port(http)
+            check_http()
             if not check:  # A running node may have the port.
                 labels["http"] = server.bind(http)
     if check:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import getpass
-import os
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
@@ -18,9 +17,11 @@ from rich.table import Column, Table
 
 from actorkit import logs
 from actorkit._util.redaction import redact
+from actorkit._util.stray_text import variable
 from actorkit._util.terminal import printable
 from actorkit.call_context import context
 from actorkit.cli.config import config_option, current_config, tls_of
+from actorkit.cli.config_options import TidyOption
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
@@ -38,6 +39,7 @@ _ESTIMATED_BY_S = 600.0
 
 _journal_option = click.option(
     "--journal",
+    cls=TidyOption,
     metavar="URL",
     envvar="ACTORKIT_JOURNAL",
     show_envvar=True,
@@ -152,7 +154,7 @@ def _operator() -> str:
         user = getpass.getuser()
     except (KeyError, OSError):  # a container's user may have no name
         user = "unknown"
-    name = os.environ.get("ACTORKIT_OPERATOR") or f"{user}@{socket.gethostname()}"
+    name = variable("ACTORKIT_OPERATOR") or f"{user}@{socket.gethostname()}"
     return printable(name.encode(errors="replace").decode())[:_OPERATOR_MAX_CHARS]
 
 

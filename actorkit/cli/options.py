@@ -13,6 +13,7 @@ import click
 
 from actorkit._postgres.dsn import postgres_body
 from actorkit.cli.config import config_option, load
+from actorkit.cli.config_options import TidyOption
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
@@ -96,6 +97,7 @@ def only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
     @click.argument("url", metavar="[JOURNAL]", required=False)
     @click.option(
         "--journal",
+        cls=TidyOption,
         metavar="URL",
         envvar="ACTORKIT_JOURNAL",
         show_envvar=True,

@@ -30,8 +30,8 @@ _number = click.argument("number", metavar="PARTITION", type=click.IntRange(min=
 
 
 def _connector(url: str, *, writes: bool = True) -> Connector:
+    store_of(url)  # Reports a wrong URL, or a missing extra.
     address = parse_address(url)
-    store_of(url)  # Reports a missing extra.
     if writes and address.read_only:
         raise click.ClickException("This command needs the primary servers. Remove read_only=true from the URL.")
     from actorkit.journal.postgres.partitions.layout import Connector

@@ -15,6 +15,7 @@ from actorkit import logs
 from actorkit._util.extras import missing_package
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.config import config_option, current_config
+from actorkit.cli.config_options import TidyOption
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError, JournalError
@@ -25,6 +26,7 @@ _VERIFY_AGAIN_S: Final = 60.0
 
 _database_option = click.option(
     "--database",
+    cls=TidyOption,
     metavar="URL",
     envvar="ACTORKIT_DATABASE",
     show_envvar=True,
@@ -51,7 +53,7 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         raise click.ClickException(missing_package("A projection", error.name, extra="tables")) from error
 
     async def run() -> None:
-        engine = engine_of(url, password=current_config().password("database", url))
+        engine = current_config().engine(url, engine_of)
         try:
             if not creates:
                 if not await kept.has_projections(engine):
@@ -255,7 +257,12 @@ def _time_of(context: click.Context, parameter: click.Parameter, text: str | Non
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation before events are delivered again.")
 @_database
 @click.option(
-    "--journal", metavar="URL", envvar="ACTORKIT_JOURNAL", show_envvar=True, help="The journal's URL, for --since."
+    "--journal",
+    cls=TidyOption,
+    metavar="URL",
+    envvar="ACTORKIT_JOURNAL",
+    show_envvar=True,
+    help="The journal's URL, for --since.",
 )
 def rebuild(
     name: str, version: int | None, since: datetime | None, yes: bool, database: str, journal: str | None

@@ -13,12 +13,20 @@ import click
 import structlog
 
 from actorkit._postgres.dsn import PasswordSource
+from actorkit._util.redaction import shown
+from actorkit._util.stray_text import stray_text_in, tidied
 from actorkit._util.terminal import printable
-from actorkit.cli.config import Database, current_config, password_source, tls_of
+from actorkit.cli.config import Database, current_config, doubt, password_source, placed, tls_of
 from actorkit.cli.config_file import Given
-from actorkit.cli.member_config import as_given, blaming, checked_settings, described, unknown_variables
+from actorkit.cli.config_options import TidyArgument, env_option
+from actorkit.cli.member_config import as_given, blaming, checked_settings, described, place_of, unknown_variables
+from actorkit.cli.preflight import check_journal_file, check_ports, check_tls_files
+from actorkit.cli.user_code import named
+from actorkit.clustering import check_message_size
+from actorkit.errors import ConfigurationError
+from actorkit.journal.sqlite_paths import meant_file
 from actorkit.node import ActorSystem
-from actorkit.remoting.security import host_and_port
+from actorkit.remoting.security import advertised, host_and_port
 from actorkit.workers import Worker
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -31,20 +39,22 @@ _FILE: Final = click.Path(exists=True, dir_okay=False)
 _log = structlog.get_logger("actorkit.node")
 
 
-def env_option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
-    """An option that an ``ACTORKIT_`` environment variable can also set."""
-    variables = [f"ACTORKIT_{each.lstrip('-').upper().replace('-', '_')}" for each in (name, *aliases)]
-    attributes.setdefault("show_default", True)
-    return click.option(name, *aliases, envvar=variables, show_envvar=True, **attributes)
-
-
-modules_argument = click.argument("modules", nargs=-1, required=True, envvar="ACTORKIT_MODULES", metavar="MODULE...")
+modules_argument = click.argument(
+    "modules", cls=TidyArgument, nargs=-1, required=True, envvar="ACTORKIT_MODULES", metavar="MODULE..."
+)
 
 
 def _with(command: F, *options: Callable[[F], F]) -> F:
     for option in reversed(options):
         command = option(command)
     return command
+
+
+def _default_operations() -> str:
+    # Any other empty variable counts as unset, but this one turns the port off.
+    if "ACTORKIT_OPERATIONS" in os.environ:
+        return ""
+    return _OPERATIONS
 
 
 def member_options(command: F) -> F:
@@ -61,13 +71,14 @@ def member_options(command: F) -> F:
             help="The address on which to listen for other nodes; a free port by default.",
         ),
         env_option(
-            "--advertise", metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
+            "--advertise",
+            metavar="HOST[:PORT]",
+            help="The address that other nodes use, if it differs from --listen. A host alone gets the listening port.",
         ),
         env_option(
             "--operations",
             metavar="HOST:PORT",
-            # click takes an empty variable for an unset one, and would turn the port on.
-            default=lambda: os.environ.get("ACTORKIT_OPERATIONS", _OPERATIONS),
+            default=_default_operations,
             show_default=_OPERATIONS,
             help="The address for health checks, metrics and `actorkit drain`. If the port is taken, a free one is "
             "used. An empty value turns it off.",
@@ -129,27 +140,84 @@ def pop_password(options: dict[str, Any], database: Database, url: str) -> Passw
 
 
 def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Remove the options of every member, and return the keyword arguments of its ``ActorSystem``."""
-    for variable, similar in unknown_variables().items():
-        _log.warning("node.unknown_variable", variable=variable, did_you_mean=similar)
+    """Remove and check the options of every member, and return the keyword arguments of its ``ActorSystem``."""
+    for name, similar in unknown_variables().items():
+        _log.warning("node.unknown_variable", variable=name, did_you_mean=similar)
     config = current_config()
     checked_settings(config)
     arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
-    addresses = ["listen", "operations"]
-    # Nobody dials a lone node, so one whose variable or option is invalid has always started.
-    if ("advertise",) in config.entries:
-        addresses.append("advertise")
-    for name in addresses:
+    stray = stray_text_in(arguments["name"] or "")
+    if stray is not None:
+        doubt(place_of("name"), f"The name has {stray}. Of several nodes with one name, only one owns shards.")
+    for name in ("listen", "operations"):
         if arguments[name]:
-            with blaming(name):
-                host_and_port(arguments[name])
+            check_address(name)
+    if arguments["advertise"]:
+        arguments["advertise"] = _advertised(arguments["advertise"], arguments["listen"])
     arguments["settings"] = config.system_settings()
     arguments["tls"] = tls_of(*(_pop_given(options, f"tls_{name}") for name in ("certificate", "key", "authority")))
     url = options.pop("journal")
-    password = pop_password(options, "journal", url)
-    with blaming("journal"):
-        arguments["journal"] = config.store(url, password)
+    store = config.store(url, pop_password(options, "journal", url))
+    arguments["journal"] = store
+    with placed("remoting.wire.message_max_bytes"):
+        check_message_size(store, arguments["settings"].remoting)
+    _check_database()
+    if _option("check"):
+        check_journal_file(store, place_of("journal"))
+        check_tls_files(as_given("journal", url))
+        check_ports(_addresses("listen", "operations"))
     return arguments
+
+
+def _option(name: str) -> Any:
+    return click.get_current_context().params.get(name)
+
+
+def _addresses(*names: str) -> list[Given]:
+    return [as_given(name, _option(name)) for name in names if _option(name)]
+
+
+def check_address(name: str) -> None:
+    """Check an option that is a ``host:port`` to listen on."""
+    with placed(place_of(name)):
+        host_and_port(_option(name))
+
+
+def check_http() -> None:
+    """Check the address of ``--http``, after ``pop_member_options``."""
+    check_address("http")
+    if _option("check"):
+        # The operations port opens later, and would move to a free one.
+        check_ports(_addresses("http", "listen"))
+
+
+def _advertised(given: str, listen: str | None) -> str | None:
+    """Return the address to advertise, or ``None`` for the default. Nobody dials a lone node, so nothing is refused."""
+    try:
+        address = advertised(given)
+    except ConfigurationError as error:
+        doubt(place_of("advertise"), str(error))
+        return None
+    _, port = host_and_port(address)
+    listening = 0
+    if listen:
+        _, listening = host_and_port(listen)
+    if port in (0, listening):
+        return address
+    why = f"Other nodes will dial port {port}"
+    if "::" in given and not given.startswith("["):
+        doubt(place_of("advertise"), f"{why}. If that is a part of the IPv6 address, put the address in brackets.")
+    elif not listening:
+        doubt(place_of("advertise"), f"{why}, but this node listens on a random one. Set --listen, or omit the port.")
+    return address
+
+
+def _check_database() -> None:
+    """Check the path of the projections' database, which other commands may open even if this one does not."""
+    url = tidied(_option("database") or "")
+    if url.startswith("sqlite:///") and not _option("projections"):
+        with placed(place_of("database")):
+            meant_file(url.removeprefix("sqlite:///"), "database")
 
 
 def report_checked() -> None:
@@ -199,6 +267,9 @@ def pool_options(command: F) -> F:
 def pop_pool_options(options: dict[str, Any]) -> dict[str, Any]:
     """Remove and return the keyword arguments of a ``Worker``."""
     names = ("grace_s", "slots_per_process", "recycle_mb", "kill_after_s", "dependencies", "log_level")
+    if options["dependencies"] and _option("check"):  # Otherwise only the slots import them.
+        with blaming("dependencies"):
+            named(options["dependencies"], place_of("dependencies"), "list", lambda it: it is not None)
     return {name: options.pop(name) for name in names}
 
 
@@ -209,7 +280,7 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
         pool, count = given.rsplit("=", 1) if "=" in given else (given, str(default))
         if not pool or pool in pools or not count.isdecimal() or int(count) < 1:
             raise click.BadParameter(
-                f"{given!r} is invalid. Name each pool once, with at least one slot, as in gpu or gpu=4.",
+                f"{shown(pool)!r} is invalid. Name each pool once, with at least one slot, as in gpu or gpu=4.",
                 param_hint="--serve",
             )
         pools[pool] = int(count)

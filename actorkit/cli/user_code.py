@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import traceback
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from typing import Any
 
 import click
 
+from actorkit._util.redaction import shown
 from actorkit.cli.modules import import_user_module
 
 
@@ -21,11 +23,11 @@ def import_modules(modules: tuple[str, ...]) -> None:
 
 def module_name(given: str) -> str:
     """Accepts ``shop.domain``, and ``shop/domain.py`` as shells complete it."""
-    name = ".".join(Path(given.removesuffix(".py")).parts) if "/" in given or Path(given).is_file() else given
+    name = ".".join(Path(given.removesuffix(".py")).parts) if "/" in given or os.path.isfile(given) else given
     if not all(part.replace("-", "_").isidentifier() for part in name.split(".")):
         raise click.UsageError(
-            f"{given!r} is not a module name. Give one such as shop.domain, without a class or a colon, and run the "
-            "command in the directory that contains shop/."
+            f"{shown(given)!r} is not a module name. Give one such as shop.domain, without a class or a colon, and "
+            "run the command in the directory that contains shop/."
         )
     return name
 
@@ -54,7 +56,7 @@ def named(given: str, option: str, kind: str, is_right: Callable[[object], bool]
     _import(module := module_name(module))
     found = getattr(sys.modules[module], name, None)
     if not is_right(found):
-        raise click.ClickException(f"Module {module} has no {kind} named {name!r}. Check {option}.")
+        raise click.ClickException(f"Module {module} has no {kind} named {shown(name)!r}. Check {option}.")
     return found
 
 

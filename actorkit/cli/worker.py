@@ -11,14 +11,15 @@ import click
 import structlog
 
 from actorkit import logs
+from actorkit._util.stray_text import tidied
 from actorkit._util.terminal import printable
+from actorkit.cli.config_options import env_option
 from actorkit.cli.member_config import MemberCommand, blaming, member_config_option
 from actorkit.cli.node import node
 from actorkit.cli.opened import journal_option
 from actorkit.cli.serving import (
     CommandSystem,
     Lifetime,
-    env_option,
     member_options,
     modules_argument,
     pool_options,
@@ -57,7 +58,7 @@ def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, check: 
     status 0. A second signal stops the steps at once. Under systemd, set KillMode=mixed, so that the programs that
     steps have started get no SIGTERM.
     """
-    if options["journal"].startswith("memory:"):
+    if tidied(options["journal"]).startswith("memory:"):
         raise click.UsageError(
             "No node can share a journal in memory. Use their --journal, or `actorkit node --serve`."
         )

@@ -13,7 +13,9 @@ from urllib.parse import unquote
 from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
+from actorkit._util.stray_text import tidied
 from actorkit.errors import ConfigurationError, VaultError
+from actorkit.journal.sqlite_paths import meant_file
 
 _BUSY_MAX_S: Final = 10.0
 
@@ -45,12 +47,13 @@ def database_at(url: str, password: PasswordSource | None) -> Database:
         except ModuleNotFoundError as error:
             raise ConfigurationError(missing_package("A Vault in PostgreSQL", error.name, extra="postgres")) from error
         return PostgresDatabase(url, password)
-    path = url.strip().removeprefix("sqlite:///")
-    if path in (url.strip(), "", ":memory:") or "?" in path:
+    url = tidied(url)
+    path = url.removeprefix("sqlite:///")
+    if path in (url, "", ":memory:") or "?" in path:
         raise ConfigurationError(
             f"{redact(url)!r} cannot hold a vault. Use sqlite:///file.db or postgresql://host/database."
         )
-    return SqliteDatabase(Path(unquote(path)).resolve())
+    return SqliteDatabase(Path(meant_file(path, "vault", unquote)).resolve())
 
 
 class SqliteDatabase:

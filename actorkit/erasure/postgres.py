@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from actorkit._postgres.address import parse_address
+from actorkit._postgres.address import check_new_schema, parse_address
 from actorkit._postgres.driver import FAILURES, Connection, identifier
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.pool import Pool
@@ -40,6 +40,7 @@ class PostgresDatabase:
         async with self._transaction() as connection:
             await connection.execute(f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
             if not await connection.fetch("SELECT 1 FROM pg_namespace WHERE nspname = $1", self._schema):
+                check_new_schema(self._schema)
                 await connection.execute(f"CREATE SCHEMA {identifier(self._schema)}")
             for statement in tables:
                 await connection.execute(statement)

@@ -9,6 +9,7 @@ The interface:
 - ``parts``: one protocol for each subject, and ``parts_of``, the only place that finds out which parts a store has.
 - ``protocols``: the public protocols, such as ``Store``, which combine the methods of several parts.
 - ``removal``: stream starts and gaps. ``settings``: the limits and timeouts.
+- ``sqlite_paths``: finds the file that a URL means.
 
 Logic for all stores: ``engine`` has the code that the stores share, and ``reading`` has searches on top of their parts.
 

@@ -18,9 +18,11 @@ from actorkit._postgres.dsn import postgres_body
 from actorkit._util.deprecation import NOT_PASSED, warn_if_passed
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
+from actorkit._util.stray_text import tidied
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
+from actorkit.journal.sqlite_paths import meant_file
 
 __all__ = ["journal_from_url", "redact"]
 
@@ -31,43 +33,45 @@ def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
     """Create the store for a journal URL, without opening it.
 
     Args:
-        url: A ``memory://``, ``sqlite://`` or ``postgresql://`` URL, or a libpq connection string.
+        url: A ``memory://``, ``sqlite://`` or ``postgresql://`` URL, or a libpq connection string. White space and
+            quotes around it are ignored.
         clock: Deprecated, and ignored.
 
     Returns:
         The store.
 
     Raises:
-        ConfigurationError: The URL is invalid, or its driver is not installed.
+        ConfigurationError: The URL is invalid, its driver is not installed, or it names a new file with a
+            placeholder such as ``${NAME}``.
     """
     warn_if_passed(clock, "journal_from_url(clock=...)", since="0.2.0", advice="a journal reads no clock, so remove it")
     if postgres_body(url) is not None:
         return _postgres(url)
-    shown = redact(url)
+    # No message quotes the text, which may be a secret in another form.
     try:
-        parts = urlsplit(url)
+        parts = urlsplit(tidied(url))
     except ValueError:
-        raise ConfigurationError(f"The journal URL {shown!r} is malformed. {_VALID_URLS}") from None
+        raise ConfigurationError(f"The journal URL is malformed. {_VALID_URLS}") from None
+    if parts.scheme == "nats":
+        raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_VALID_URLS}")
+    if parts.scheme not in ("memory", "sqlite"):
+        raise ConfigurationError(f"The journal URL has no known scheme. {_VALID_URLS}")
     if parts.query or parts.fragment:
         raise ConfigurationError(
-            f"The journal URL {shown!r} has parameters, and this kind of journal takes none. {_VALID_URLS}"
+            f"The journal URL has parameters or a comment, and this kind of journal takes none. {_VALID_URLS}"
         )
     if parts.scheme == "memory":
         if parts.netloc or parts.path.strip("/"):
-            raise ConfigurationError(
-                f"The journal URL {shown!r} names a place in memory. Write just memory:// instead."
-            )
+            raise ConfigurationError("The journal URL names a place in memory. Write just memory:// instead.")
         return MemoryJournal()
-    if parts.scheme == "sqlite":
-        file = unquote(parts.path)[1:]
-        if parts.netloc or not file:
-            raise ConfigurationError(f"The journal URL {shown!r} names no file. {_VALID_URLS}")
-        from actorkit.journal.sqlite import SqliteJournal
+    if parts.netloc or not parts.path[1:]:
+        raise ConfigurationError(f"The journal URL names no file. {_VALID_URLS}")
+    as_written = urlsplit(url)
+    if as_written.scheme == "sqlite":
+        parts = as_written
+    from actorkit.journal.sqlite import SqliteJournal
 
-        return SqliteJournal(file)
-    if parts.scheme == "nats":
-        raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_VALID_URLS}")
-    raise ConfigurationError(f"The journal URL {shown!r} has an unknown scheme. {_VALID_URLS}")
+    return SqliteJournal(meant_file(parts.path[1:], "journal", unquote))
 
 
 def _postgres(url: str) -> Store:

@@ -57,9 +57,7 @@ VISITOR: Final = web.RequestKey("visitor", Visitor)
 def checked_access(given: str) -> Access:
     """Return the access mode. Raise ``ConfigurationError`` for a typo, which must not leave the port too open."""
     if given not in ("local", "token"):
-        raise ConfigurationError(
-            f"operations_access= or ACTORKIT_OPERATIONS_ACCESS is {given!r}. Use 'local' or 'token'."
-        )
+        raise ConfigurationError("operations_access= or ACTORKIT_OPERATIONS_ACCESS must be 'local' or 'token'.")
     return "local" if given == "local" else "token"
 
 

@@ -8,9 +8,10 @@ from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from actorkit._postgres.dsn import PasswordSource, postgres_body
-from actorkit._util.redaction import redact
+from actorkit._util.stray_text import tidied
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings
+from actorkit.journal.sqlite_paths import meant_file
 from actorkit.projection.isolation import add_authorizer
 
 _LOCKED_MAX_S: Final = 30.0
@@ -23,15 +24,24 @@ def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngin
         from actorkit._postgres.engine import create_engine
 
         return create_engine(url, settings=PostgresSettings(), password=password)
-    scheme, separator, rest = url.partition("://")
-    if not separator or scheme != "sqlite":
-        raise ConfigurationError(
-            f"{redact(url)!r} is not a database URL for projections. Use sqlite:///file.db or postgresql://host/db."
-        )
-    engine = create_async_engine(f"sqlite+aiosqlite://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
+    engine = create_async_engine(f"sqlite+aiosqlite://{_sqlite_place(url)}", connect_args={"timeout": _LOCKED_MAX_S})
     event.listen(engine.sync_engine, "do_connect", add_authorizer)
     event.listen(engine.sync_engine, "connect", _set_up_sqlite)
     return engine
+
+
+def _sqlite_place(url: str) -> str:
+    """Return what follows ``sqlite://``, with the file that the URL means."""
+    if not url.startswith("sqlite://"):
+        url = tidied(url)
+    if not url.startswith("sqlite://"):
+        raise ConfigurationError(
+            "The value is not a database URL for projections. Use sqlite:///file.db or postgresql://host/db."
+        )
+    place, mark, parameters = url.removeprefix("sqlite://").partition("?")
+    if place.startswith("/"):
+        place = "/" + meant_file(place[1:], "database")
+    return place + mark + parameters
 
 
 def _set_up_sqlite(connection: Any, _: object) -> None:

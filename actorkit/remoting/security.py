@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from ipaddress import ip_address
 
@@ -9,6 +10,12 @@ from actorkit.errors import ConfigurationError
 from actorkit.remoting.handshake import SECRET_MIN_BYTES
 
 _HOSTS_MAX = 1_000
+_HOST_NAME = re.compile(r"\*|(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?")
+_DOTTED_NUMBERS = re.compile(r"(?:(?:0|[1-9]\d*)\.){3,}(?:0|[1-9]\d*)")
+_PORT = re.compile(r"[0-9]{1,9}")
+_WILDCARDS = ("0.0.0.0", "::", "*")  # noqa: S104 - only compared, never bound
+# It does not quote the text, which may be a misplaced secret.
+_NO_ADDRESS = "The address must have the form host:port, such as 127.0.0.1:9080, without a scheme or a placeholder."
 
 
 def checked_secret(secret: str | bytes | None) -> bytes:
@@ -26,12 +33,53 @@ def checked_secret(secret: str | bytes | None) -> bytes:
 
 def host_and_port(address: str) -> tuple[str, int]:
     """Split ``host:port`` or ``[host]:port`` into its parts. Raises ``ConfigurationError`` for any other text."""
+    host, port = _split(address)
+    if not _is_host(host):
+        raise ConfigurationError(_NO_ADDRESS)
+    return host, port
+
+
+def _split(address: str) -> tuple[str, int]:
+    """Take any text for the host, because a custom transport decides what its hosts are."""
     host, colon, port = address.rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 0xFFFF:
-        raise ConfigurationError(f"{address!r} is not a valid address. Use the form host:port.")
+    host = _unbracketed(host)
+    if not colon or not host or not _PORT.fullmatch(port) or int(port) > 0xFFFF:
+        raise ConfigurationError(_NO_ADDRESS)
     return host, int(port)
+
+
+def _unbracketed(host: str) -> str:
+    if host.startswith("[") and host.endswith("]"):
+        return host[1:-1]
+    return host
+
+
+def _is_host(host: str) -> bool:
+    if ":" not in host and not _DOTTED_NUMBERS.fullmatch(host):
+        return _HOST_NAME.fullmatch(host) is not None
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def advertised(given: str) -> str:
+    """Return the ``host:port`` for ``advertise=``. A host alone gets port 0, which stands for the listening port.
+
+    Raises ``ConfigurationError`` if no peer could dial the address.
+    """
+    try:
+        host, port = host_and_port(given)
+    except ConfigurationError:
+        host = _unbracketed(given)
+        port = 0
+    if not _is_host(host) or host.isdigit() or host in _WILDCARDS:
+        raise ConfigurationError(
+            "Other nodes cannot dial the advertised address, so it is ignored. Give host:port or a host, without a "
+            "scheme, a placeholder or a wildcard such as 0.0.0.0."
+        )
+    return dialable(f"{host}:{port}")
 
 
 def dialable(address: str) -> str:
@@ -50,7 +98,7 @@ def dialable(address: str) -> str:
 
 def is_loopback(address: str) -> bool:
     """Return whether only this machine can reach the address. The only host name that counts is ``localhost``."""
-    host, _ = host_and_port(address)
+    host, _ = _split(address)
     if host == "localhost":
         return True
     try:
@@ -61,7 +109,7 @@ def is_loopback(address: str) -> bool:
 
 def is_any_address(address: str) -> bool:
     """Return whether the host is a wildcard such as ``0.0.0.0``, which a node can bind but no peer can dial."""
-    return host_and_port(address)[0] in ("0.0.0.0", "::", "*")  # noqa: S104 - only compared, never bound
+    return _split(address)[0] in _WILDCARDS
 
 
 class Admission:

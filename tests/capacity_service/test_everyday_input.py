@@ -33,7 +33,11 @@ def test_a_configuration_may_have_a_byte_order_mark(tmp_path: Path, encoding: st
 def test_a_file_that_cannot_be_read_names_the_cause(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_bytes("shards = 8\n# Zürich\n".encode("cp1252"))
-    with pytest.raises(click.BadParameter, match="line 2 is not UTF-8"):
+    assert configured(file)["shards"] == 8
+    with pytest.raises(ValueError, match="line 2 is not UTF-8"):
+        read_text(file)
+    file.write_bytes('shards = 8\njournal = "sqlite:///zürich.db"\n'.encode("cp1252"))
+    with pytest.raises(click.ClickException, match=r"line 2.*UTF-8"):
         configured(file)
     file.write_bytes(b"#" * (FILE_MAX_BYTES + 1))
     with pytest.raises(ValueError, match="limit of 16 MiB"):

@@ -147,20 +147,21 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------------- failing to start
 
 
-@pytest.mark.heavy_except("*-192.0.2.1:8080", "*-journal URL", "*-missing.txt", "*-broken.toml", "*-colour", "*-many")
+@pytest.mark.heavy_except(
+    "*-192.0.2.1:8080", "*-journal URL", "*-missing.txt", "*-broken.toml", "*-colour", "*-whole number"
+)
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["--http", "nonsense"], "nonsense"),
-        (["--http", "127.0.0.1:99999"], "99999"),
+        (["--http", "nonsense"], "--http"),
+        (["--http", "127.0.0.1:99999"], "--http"),
         (["--http", "192.0.2.1:8080"], "192.0.2.1:8080"),
-        (["--remoting", "x"], "x"),
+        (["--remoting", "x"], "--listen"),
         (["--operations", "192.0.2.1:9180"], "192.0.2.1:9180"),
         (["--remoting", "192.0.2.1:9080"], "192.0.2.1:9080"),
-        (["--advertise", "nonsense"], "nonsense"),
         (["--shards", "0"], "shards"),
-        (["--shards", "many"], "many"),
-        (["--journal", "nonsense"], "nonsense"),
+        (["--shards", "many"], "whole number"),
+        (["--journal", "nonsense"], "--journal"),
         (["--journal", "postgresql://[::1/x"], "journal URL"),
         (["--journal", "postgresql://127.0.0.1:x/x"], "127.0.0.1:x"),
         (["--journal", "postgresql://127.0.0.1:99999/x"], "127.0.0.1:99999"),
@@ -174,11 +175,11 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
         (["--config", "table.toml"], "http"),
         (["--config", "list.toml"], "http-tokens"),
         (["--config", "number.toml"], "tokens file 5"),
-        (["--config", "half.toml"], "2.5"),
-        (["--config", "nan.toml"], "nan"),
-        (["--request-deadline-s", "nan"], "nan"),
-        (["--released-memory-s", "nan"], "nan"),
-        (["--leave-delay-s", "NaN"], "NaN"),
+        (["--config", "half.toml"], "line 1: shards"),
+        (["--config", "nan.toml"], "line 1: leave-delay-s"),
+        (["--request-deadline-s", "nan"], "--request-deadline-s"),
+        (["--released-memory-s", "nan"], "--released-memory-s"),
+        (["--leave-delay-s", "NaN"], "--leave-delay-s"),
         (["--nonsense"], "--nonsense"),
         (["argument"], "argument"),
     ],

@@ -313,9 +313,9 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         browser = await stack.enter_async_context(chromium())
         page, faults = await open_page(browser, re.search(r"Open (\S+)", terminal)[1])
         await expect(page.locator("#nodes .badge")).to_have_text(["up"] * 3)
-        command = shlex.split(await page.locator("#replay").inner_text())[2:]
+        command = shlex.split(await page.locator("#replay").inner_text())
         assert shlex.join(command) in terminal
-        await start(*command)
+        await start(*command[command.index("replay") :])
 
         async def sales():
             """The replay creates all pools first. From the first sale on, the table's rows stay the same."""

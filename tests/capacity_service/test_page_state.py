@@ -1,6 +1,7 @@
 """The page's routes: what they answer, and to whom."""
 
 from pathlib import Path
+from unittest import mock
 
 import aiohttp
 import pytest
@@ -109,3 +110,10 @@ async def test_the_pass_does_not_admit_a_foreign_name_for_this_machine(service):
     name = page_pass(service.node.system.node.incarnation)
     headers = {"Origin": "http://shop.example:1", "Host": "shop.example:2", name: "1"}
     assert (await service.get("/page/state", headers=headers)).status == 403
+
+
+async def test_only_a_viewer_on_this_machine_gets_the_full_path_of_the_command(tmp_path, session):
+    async with serving(settings(tmp_path, program="/clone/.venv/bin/actorkit demo")) as service:
+        assert (await state_of(session, service))["program"] == "/clone/.venv/bin/actorkit demo"
+    request = mock.Mock(app={page.PROGRAM: "/clone/.venv/bin/actorkit demo"}, host="localhost:8080", remote="192.0.2.1")
+    assert page._program(request) == "actorkit demo"

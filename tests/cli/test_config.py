@@ -73,11 +73,11 @@ def member(tmp_path, monkeypatch):
 
 
 def test_a_node_takes_its_options_and_settings_from_the_file(member):
-    text = 'name = "n1"\nshards = 8\n[sharding]\npassivate_after_s = 600\n[sqlite]\npayload_max_bytes = "2 MiB"\n'
+    text = 'name = "n1"\nshards = 8\n[sharding]\npassivate_after_s = 600\n[sqlite]\npayload_max_bytes = "512 KiB"\n'
     assert member.settings(text) == SystemSettings(sharding=ShardingSettings(passivate_after_s=600))
     assert member.arguments["name"] == "n1"
     assert member.arguments["shards"] == 8
-    assert member.arguments["journal"].capabilities.payload_max_bytes == 2 << 20
+    assert member.arguments["journal"].capabilities.payload_max_bytes == 512 << 10
     assert member.log == []
 
 
@@ -217,7 +217,7 @@ def test_a_wrong_variable_is_named(member, variable, value):
 def test_a_wrong_option_is_not_blamed_on_the_file_and_a_right_one_hides_a_wrong_variable(member):
     result = member(START + "shards = 8", "--shards", "many", ACTORKIT_SHARDS="8")
     assert "--shards" in result.stderr
-    assert "'many'" in result.stderr
+    assert "actorkit.toml" not in result.stderr
     assert member(START, "--shards", "8", ACTORKIT_SHARDS="many").exit_code == 0
 
 
@@ -348,7 +348,7 @@ def test_every_setting_but_a_function_can_be_set():
 NUMBERS = [
     key
     for key, setting in settings_in(SystemSettings())
-    if setting.kind in (int, float) and key[0] != "cluster" and "supervision" not in key
+    if setting.kind in (int, float) and key[0] != "cluster" and not {"supervision", "message_max_bytes"} & set(key)
 ]
 LAYERS = st.dictionaries(st.sampled_from(NUMBERS), st.integers(3, 10**12), max_size=6)
 GENERATED = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

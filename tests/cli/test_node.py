@@ -92,21 +92,23 @@ def test_a_module_that_cannot_be_imported_is_named_with_the_cause(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("arguments", "expected"),
+    ("arguments", "expected", "status"),
     [
-        (["shop", *JOURNAL], "entity class or workflow is defined in shop"),
-        (["shop.domain", "again", *JOURNAL], "have the name checkout, shop-item"),
-        (["shop.domain", "--journal", "shop.db"], "sqlite:///relative.db"),
-        (["shop.domain", "--listen", "TAKEN", *JOURNAL], "Address already in use"),
+        (["shop", *JOURNAL], "entity class or workflow is defined in shop", 1),
+        (["shop.domain", "again", *JOURNAL], "have the name checkout, shop-item", 1),
+        (["shop.domain", "--journal", "shop.db"], "sqlite:///relative.db", 2),
+        (["shop.domain", "--listen", "TAKEN", *JOURNAL], "Address already in use", 1),
     ],
 )
-def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arguments: list[str], expected: str) -> None:
+def test_a_node_that_cannot_start_says_why_in_one_line(
+    tmp_path: Path, arguments: list[str], expected: str, status: int
+) -> None:
     write_shop(tmp_path)
     (tmp_path / "again.py").write_text(SHOP)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         given = [each.replace("TAKEN", f"127.0.0.1:{taken.getsockname()[1]}") for each in arguments]
         ended = finished([*ACTORKIT, "node", *given, "--operations", ""], tmp_path)
-    assert ended.returncode == 1
+    assert ended.returncode == status
     [line] = ended.stderr.splitlines()
     assert expected in line
 

@@ -73,7 +73,7 @@ def test_a_journal_argument_can_be_given_as_an_option(name, rest):
 def test_the_demo_has_the_same_option_names(name, standard, former, value):
     def params(*given):
         found = demo.commands[name].make_context(name, list(given)).params
-        return {key: found[key] for key in found.keys() & {"remoting", "every", "patience"}}
+        return {key: found[key] for key in found.keys() & {"listen", "every", "patience"}}
 
     assert params(standard, value) == params(former, value) != params()
 
@@ -82,9 +82,9 @@ def test_the_demo_has_the_same_option_names(name, standard, former, value):
 def test_the_demo_reads_both_spellings_from_the_environment_and_from_a_file(spelling, tmp_path, monkeypatch):
     node, file = demo.commands["node"], tmp_path / "node.toml"
     file.write_text(f'{spelling} = "127.0.0.1:7"')
-    assert node.make_context("node", ["--config", str(file)]).params["remoting"].port == 7
+    assert node.make_context("node", ["--config", str(file)]).params["listen"] == "127.0.0.1:7"
     monkeypatch.setenv(f"ACTORKIT_{spelling.upper()}", "127.0.0.1:8")
-    assert node.make_context("node", []).params["remoting"].port == 8
+    assert node.make_context("node", []).params["listen"] == "127.0.0.1:8"
 
 
 def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):

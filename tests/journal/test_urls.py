@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from actorkit.erasure.database import database_at
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
@@ -52,3 +54,19 @@ def test_other_urls_say_what_there_is(url: str) -> None:
 def test_journals_to_come(url: str) -> None:
     with pytest.raises(ConfigurationError, match="no journal for"):
         journal_from_url(url)
+
+
+@pytest.mark.thorough
+def test_the_projections_database_and_the_vault_get_no_stray_text(tmp_path: Path) -> None:
+    engine_of = import_module("actorkit.projection.engine").engine_of
+    url = f"sqlite:///{tmp_path}/shop.db"
+    for untidy in (f"{url} ", f"{url}\r", f'"{url}"'):
+        assert engine_of(untidy).url.database == f"{tmp_path}/shop.db"
+        assert database_at(untidy, None).place == database_at(url, None).place
+    for stray in (f"sqlite:///{tmp_path}/${{SHOP}}.db", f"{url} # production"):
+        with pytest.raises(ConfigurationError, match="new, empty database"):
+            engine_of(stray)
+        with pytest.raises(ConfigurationError, match="new, empty vault"):
+            database_at(stray, None)
+    (tmp_path / "shop.db ").touch()
+    assert engine_of(f"{url} ").url.database == f"{tmp_path}/shop.db "

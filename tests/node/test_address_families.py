@@ -1,5 +1,6 @@
 """One configuration works in IPv4 and IPv6 networks."""
 
+import asyncio
 import socket
 
 import aiohttp
@@ -7,6 +8,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.http import Listener
+from actorkit.remoting.security import host_and_port
 from tests.support.waiting import until
 
 
@@ -49,3 +51,12 @@ async def test_nodes_connect_with_or_without_brackets(tmp_path, given, advertise
         addresses = [each.clustering.remoting.address for each in (first, second)]
         assert all(address.startswith(advertised) for address in addresses)
         await until(lambda: first.clustering.remoting.connected(addresses[1]))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("advertise", ["127.0.0.1", "${POD_IP}:9080"])
+async def test_a_node_whose_advertised_address_is_incomplete_can_be_dialed(tmp_path, advertise):
+    async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2, advertise=advertise, operations="") as system:
+        _, writer = await asyncio.open_connection(*host_and_port(system.clustering.remoting.address))
+        writer.close()
+        await writer.wait_closed()

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from actorkit._util.lock_files import fcntl
+from actorkit._util.stray_text import variable
 from actorkit.journal.engine.member_files import MemberFiles, status_if_free
 from actorkit.logs import get_logger
 
@@ -42,7 +43,9 @@ _STALE_MAX: Final = 100
 def sealed_files(directory: str | None, secret: bytes) -> SealedFiles | None:
     """Return the files for ``PostgresSettings.lock_directory`` and a journal's secret, or None if they are off."""
     if directory is None:
-        directory = os.environ.get("ACTORKIT_LOCK_DIRECTORY", os.environ.get("TMPDIR") or _TEMPORARY)
+        directory = variable("ACTORKIT_LOCK_DIRECTORY")
+    if directory is None:
+        directory = os.environ.get("TMPDIR") or _TEMPORARY
     if not directory or fcntl is None:
         return None
     return SealedFiles(Path(os.path.realpath(directory), f"actorkit-{os.geteuid()}"), secret)

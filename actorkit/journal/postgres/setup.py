@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from actorkit._postgres.address import check_new_schema
 from actorkit._postgres.driver import Connection, asyncpg, identifier
 from actorkit.errors import ConfigurationError, NamespaceMismatch
 from actorkit.journal.engine.checks import check_finished, shards_of_new
@@ -188,6 +189,7 @@ class Setup:
             )
         # The schema may exist already, for a role that may not create one.
         if not await connection.fetchval("SELECT to_regnamespace($1) IS NOT NULL", self._quoted):
+            check_new_schema(self._schema)
             await connection.execute(f"CREATE SCHEMA {self._quoted}")
         try:
             await connection.execute("".join((*STEPS, *REVISIONS, FUNCTIONS)))

@@ -17,14 +17,14 @@ import msgspec
 from aiohttp import web
 
 from actorkit import ActorSystem
-from actorkit.operations import members_of
+from actorkit.operations import is_local, members_of
 from actorkit.readmodel import Changes, View, between
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.hints import node_token
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
 
-__all__ = ["FILES", "PageState", "serve_file"]
+__all__ = ["FILES", "PROGRAM", "PageState", "serve_file"]
 
 ROWS: Final = 10
 MAPPED_POOLS: Final = 240
@@ -32,6 +32,8 @@ LATEST_POOLS: Final = 5
 CHANGES_AT_ONCE: Final = 500
 SHARED_S: Final = 0.25
 SUMS: Final = {"capacity": "capacity", "remaining": "remaining", "events": "version"}
+PROGRAM: Final = web.AppKey("program", str)
+"""The command that runs the service in any terminal of this machine."""
 
 _OWN: Final = Path(__file__).parent / "static"
 _CONSOLE: Final = files("actorkit.console") / "static"
@@ -54,6 +56,19 @@ async def serve_file(request: web.Request) -> web.Response:
         "Cache-Control": "no-cache",
     }
     return web.Response(body=body, content_type=media_type, charset="utf-8", headers=headers)
+
+
+def _program(request: web.Request) -> str:
+    """Return the command for the viewer's terminal. This machine's paths are of no use to a viewer elsewhere."""
+    if PROGRAM in request.app and is_local(request.host) and is_local(_bracketed(request.remote or "")):
+        return request.app[PROGRAM]
+    return "actorkit demo"
+
+
+def _bracketed(host: str) -> str:
+    if ":" in host:
+        return f"[{host}]"
+    return host
 
 
 class PageState:
@@ -89,6 +104,7 @@ class PageState:
             "pools": [{"pool": entry.value, "owner": self._owner(id)} for id, entry in page.entries.items()],
             "matching": pools.count(),
             "next": page.next,
+            "program": _program(request),
             **self._shared,
         }
         headers = {"Cache-Control": "no-store"}

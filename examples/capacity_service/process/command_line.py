@@ -16,16 +16,23 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from actorkit import logs
 from actorkit import run as run_loop
+from actorkit.cli.config import current_config, doubt
+from actorkit.cli.config_file import ConfigError
+from actorkit.cli.config_options import env_option as option
+from actorkit.cli.member_config import MemberCommand, member_config_option, place_of
+from actorkit.cli.serving import check_http, member_options, pop_member_options, report_checked
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
 from examples.capacity_service.http.deprecated import warn
+from examples.capacity_service.options import Seconds
 from examples.capacity_service.process.local_cluster import run_local_cluster
 from examples.capacity_service.process.node import CannotStart, Node, run_until_signal
 from examples.capacity_service.process.program import IN_A_CLONE, Program
-from examples.capacity_service.process.settings import NodeSettings, Seconds, option, parse_address, read_config
+from examples.capacity_service.process.settings import Address, NodeSettings
 from examples.capacity_service.replay.command import replay
 
 _JOURNAL_HELP = (
@@ -50,57 +57,17 @@ def _default_name() -> str:
     return f"{host or 'node'}-{secrets.token_hex(3)}"
 
 
-def _check_name(context: click.Context, param: click.Parameter, value: str) -> str:
-    if _NAME.fullmatch(value) is None:
-        raise click.BadParameter("A name must have 1 to 64 characters out of A-Z a-z 0-9 _ . -", context, param)
-    return value
+def _checked_name(name: str | None) -> str:
+    if name is None:
+        return _default_name()
+    if _NAME.fullmatch(name) is None:
+        raise ConfigError(f"{place_of('name')} must have 1 to 64 characters out of A-Z a-z 0-9 _ . -")
+    return name
 
 
-@cli.command()
-@option(
-    "--config",
-    type=click.Path(dir_okay=False, path_type=Path),
-    is_eager=True,
-    expose_value=False,
-    callback=read_config,
-    help="A TOML file with these options as keys. The command line and the environment override it.",
-)
-@option(
-    "--name",
-    default=_default_name,
-    callback=_check_name,
-    show_default="the host name with a random suffix",
-    help="A name that no other running node has.",
-)
-@option(
-    "--http",
-    metavar="HOST:PORT",
-    callback=parse_address,
-    default="127.0.0.1:8080",
-    help="The address on which to serve HTTP clients.",
-)
-@option(
-    "--listen",
-    "--remoting",
-    "remoting",
-    metavar="HOST:PORT",
-    callback=parse_address,
-    show_default="a free port",
-    help="The address on which to listen for other nodes.",
-)
-@option(
-    "--advertise",
-    metavar="HOST:PORT",
-    callback=parse_address,
-    help="The address that other nodes use, if it differs from --listen.",
-)
-@option(
-    "--operations",
-    metavar="HOST:PORT",
-    callback=parse_address,
-    default="127.0.0.1:9180",
-    help="The address for health checks, metrics and inspection. If the port is taken, a free one is used.",
-)
+@cli.command(cls=MemberCommand, is_lenient=True)
+@member_config_option
+@option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address on which to serve HTTP clients.")
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
 @option(
     "--shards",
@@ -139,7 +106,13 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     default=0,
     help="The maximum number of idempotency keys that a pool takes in a day. 0 sets no limit.",
 )
-@option("--log-level", type=_LOG_LEVELS, default="info", help=_LOG_LEVEL_HELP)
+@option(
+    "--console",
+    type=click.Choice(("on", "read-only", "off")),
+    default="on",
+    help="Whether the operations port serves the web console at /console.",
+)
+@member_options
 @option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
 @option("--secret-file", hidden=True, help="Deprecated and ignored.")
 @option(
@@ -148,22 +121,30 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     hidden=True,
     help="Deprecated: a file with the bearer tokens for POST /cluster/drain.",
 )
-def node(seeds: object, secret_file: str | None, log_level: str, **options: Any) -> None:
+@click.pass_obj
+def node(
+    program: Program | None, /, seeds: object, secret_file: str | None, log_level: str, check: bool, **options: Any
+) -> None:
     """Run one node until SIGTERM or SIGINT.
 
-    On a signal the node hands off its shards and exits with status 0. A second signal stops it at once. Each option can
-    also be set by an environment variable.
+    On a signal the node hands off its shards and exits with status 0. A second signal stops it at once. Options and
+    settings are read as `actorkit node` reads them, also from the environment and from the file of --config.
     """
-    settings = NodeSettings(**options)
     # A node that cannot start says one line and no more, so what it logs while it starts is held back until it has.
     early = io.StringIO()
     logs.configure(json=not sys.stderr.isatty(), level=log_level, stream=early)
+    settings = _node_settings(options, program or IN_A_CLONE)
     if seeds is not None:
         warn("--seeds", "it is ignored, because nodes find each other through --journal")
     if secret_file is not None:
         warn("--secret-file", "it is ignored, because the journal holds the cluster's secret")
     if settings.operator_tokens is not None:
         warn("--operator-tokens", "use actorkit drain NAME --journal URL")
+    if check:
+        _check(settings)
+        click.echo(early.getvalue(), err=True, nl=False)
+        report_checked()
+        return
 
     def announce(started: Node) -> None:
         # Whoever reads may have gone, which is no reason to stop.
@@ -179,6 +160,41 @@ def node(seeds: object, secret_file: str | None, log_level: str, **options: Any)
         run_loop(run_until_signal(settings, announce))
     except CannotStart as error:
         raise click.ClickException(str(error)) from error
+
+
+def _node_settings(options: dict[str, Any], program: Program) -> NodeSettings:
+    member = pop_member_options(options)
+    member["console"] = options.pop("console")
+    check_http()
+    system = member.pop("settings")
+    if click.get_current_context().get_parameter_source("keys_max") is ParameterSource.DEFAULT:
+        options["keys_max"] = system.persistence.keys_max
+    return NodeSettings(
+        name=_checked_name(member.pop("name")),
+        http=Address.parse(options.pop("http")),
+        journal=member.pop("journal"),
+        system=system,
+        member=member,
+        program=program.hint(),
+        **options,
+    )
+
+
+def _check(settings: NodeSettings) -> None:
+    try:
+        Node(settings)
+    except CannotStart as error:
+        raise click.ClickException(str(error)) from error
+
+
+def _check_journal(journal: str) -> None:
+    """Check the journal of a command that has no ``--config``."""
+    config = current_config()
+    config.checked_journal(journal)
+    in_file = config.entries.get(("journal",))
+    is_default = click.get_current_context().get_parameter_source("journal") is ParameterSource.DEFAULT
+    if is_default and in_file is not None and in_file.value != journal:
+        doubt(in_file.place, f"This command does not take its journal from the file, and uses {journal}.")
 
 
 @cli.command()
@@ -197,6 +213,7 @@ def cluster(program: Program | None, nodes: int, base_http: int, journal: str, l
 
     Ctrl-C or SIGTERM stops them all gracefully. A second signal stops them at once.
     """
+    _check_journal(journal)
     log = LogWriter(sys.stderr)
     running = run_local_cluster(
         nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE, log_level
@@ -243,6 +260,7 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
             f"This command needs the package {error.name}. Install it with: pip install 'sqlalchemy[asyncio]' duckdb"
         ) from error
     logs.configure(level="WARNING")
+    _check_journal(journal)
     try:
         asyncio.run(run(journal, database, parquet, every, once, click.echo))
     except (ActorkitError, SQLAlchemyError, OSError) as error:

@@ -1,4 +1,4 @@
-"""Reads the text files that people write: the configuration and the tokens."""
+"""Reads the files of tokens, as people save them."""
 
 from __future__ import annotations
 

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from actorkit._util.stray_text import variable
+from actorkit.cli.config import placed
 from actorkit.journal.urls import redact
 from examples.capacity_service.process.program import IN_A_CLONE, Program
 from examples.capacity_service.process.settings import Address
@@ -33,7 +35,8 @@ def _from_anywhere(journal: str) -> str:
 
 def _operations_address() -> Address:
     """Return a free address for the operations port. The first node takes it, and the others choose their own."""
-    wanted = Address.parse(os.environ.get("ACTORKIT_OPERATIONS") or _OPERATIONS)
+    with placed("ACTORKIT_OPERATIONS"):
+        wanted = Address.parse(variable("ACTORKIT_OPERATIONS") or _OPERATIONS)
     family = socket.AF_INET6 if ":" in wanted.host else socket.AF_INET
     for port in (wanted.port, 0):
         with suppress(OSError), socket.create_server((wanted.host, port), family=family) as probe:

@@ -8,16 +8,19 @@ import signal
 import socket
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import structlog
 from aiohttp import web
 
-from actorkit import ActorSystem, SystemSettings
+from actorkit import ActorSystem
+from actorkit._util.redaction import shown
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.deprecated import add_routes
+from examples.capacity_service.http.page import PROGRAM
 from examples.capacity_service.http.routes import Stage, application
 from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.process.files import read_text
@@ -58,6 +61,7 @@ class Node:
             tokens=clients | operators if clients and operators else clients,
             stage=lambda: self.stage,
         )
+        app[PROGRAM] = settings.program
         add_routes(app, self.system, operators=operators, leave=self.leave_requested.set)
         # A request that outlasts its deadline is a defect, so the shutdown cancels it.
         self._runner = web.AppRunner(
@@ -113,19 +117,18 @@ class Node:
 
 
 def _system(settings: NodeSettings, labels: dict[str, str]) -> ActorSystem:
-    defaults = SystemSettings()
+    defaults = settings.system
     persistence = msgspec.structs.replace(defaults.persistence, keys_max=settings.keys_max)
+    member: dict[str, Any] = {"operations": "", **settings.member}
     try:
         return ActorSystem(
             journal=settings.journal,
             name=settings.name,
             shards=settings.shards,
             entities=(Pool,),
-            listen=None if settings.remoting is None else str(settings.remoting),
-            advertise=None if settings.advertise is None else str(settings.advertise),
             labels=labels,
-            operations="" if settings.operations is None else str(settings.operations),
             settings=msgspec.structs.replace(defaults, persistence=persistence),
+            **member,
         )
     except (JournalError, ConfigurationError) as error:
         raise CannotStart(_reason(error)) from error
@@ -137,7 +140,7 @@ def _tokens(file: Path | None) -> BearerTokens | None:
     try:
         return BearerTokens.parse(read_text(file))
     except (OSError, ValueError) as error:
-        raise CannotStart(f"Cannot use the tokens file {file}: {_reason(error)}") from error
+        raise CannotStart(f"Cannot use the tokens file {shown(str(file))}: {_reason(error)}") from error
 
 
 def _reason(error: Exception) -> str:

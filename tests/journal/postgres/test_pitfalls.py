@@ -116,3 +116,21 @@ async def test_tables_are_projected_into_a_schema_behind_a_pooler(postgres, pool
         await tables.caught_up(Totals)
         async with tables.engine.connect() as db:
             assert await db.scalar(sa.text(f"SELECT total FROM {schema}.totals")) == 7
+
+
+@pytest.mark.slow
+async def test_a_schema_with_a_placeholder_is_used_if_it_exists_and_is_never_created(postgres):
+    name = f"{postgres.new_schema()}_${{SHOP}}"
+    journal = PostgresJournal(postgres.url, schema=name)
+    try:
+        with pytest.raises(ConfigurationError, match="new, empty schema"):
+            await journal.open(1)
+    finally:
+        await journal.close()
+    connection = await asyncpg.connect(postgres.url)
+    try:
+        await connection.execute(f'CREATE SCHEMA "{name}"')
+    finally:
+        await connection.close()
+    async with ActorSystem(PostgresJournal(postgres.url, schema=name), shards=1) as system:
+        assert system.store.shards == 1

@@ -119,7 +119,7 @@ function drawNodes(state) {
   const operations = nodes.get(state.node)?.operations;
   $("console").hidden = !operations || (isLoopback(operations) && !isLoopback(location.host));
   $("console").href = `http://${operations}/console`;
-  set($("replay"), `actorkit demo replay --url ${urls().sort().join(",")}`);
+  set($("replay"), `${state.program ?? "actorkit demo"} replay --url ${urls().sort().join(",")}`);
 }
 
 function drawTotals({ totals, incomplete }) {
