@@ -8,9 +8,8 @@ calls whose replies are the result. Those replies stay with their own entities, 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, reduce
+from functools import lru_cache
 from hashlib import blake2b
-from operator import or_
 from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
@@ -97,4 +96,4 @@ def _without_replies(declared: Any) -> Any:
     plain = [each for each in members if Reply not in (each, get_origin(each))]
     if len(plain) == len(members):
         return declared
-    return reduce(or_, plain or [type(None)])
+    return Union[tuple(plain or [None])]  # noqa: UP007 - the members are known only now

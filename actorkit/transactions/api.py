@@ -195,7 +195,7 @@ def item_of(call: object, index: int | None, taker: str) -> Item:
     """Use up a call for a transaction. Errors name its ``index``, and the function ``taker`` that got it."""
     if not isinstance(call, Call):
         raise TypeError(f"{_name_of(index)} {_describe(call, taker)}")
-    why = _why_unsuitable(call, taker)
+    why = _why_unsuitable(cast("Call[Any]", call), taker)
     if why:
         raise TypeError(f"{_name_of(index)}, {call.pid}.{call.handler.name}, {why}")
     call.close()

@@ -109,7 +109,7 @@ class FunctionRun:
         self._asked: set[tuple[object, ...]] = set()
         self._reads: dict[tuple[object, ...], Read] = {}
         self._indexes: dict[object, int] = {}
-        self._replies: dict[Reply[Any], int | list[int]] = {}
+        self._replies: dict[object, int | list[int]] = {}
         self._has_ended = False
         self.added: list[Item] = []
         self.made: list[Call[Any]] = []
@@ -144,7 +144,7 @@ class FunctionRun:
         self._replies[reply] = indexes
         return reply
 
-    def indexes_in(self, reply: Reply[Any]) -> int | list[int]:
+    def indexes_in(self, reply: object) -> int | list[int]:
         """Return the index of the added call that a ``Reply`` stands for, or the indexes of several."""
         if reply not in self._replies:
             raise TypeError("The function has returned a Reply of another run. Keep nothing between its runs.")

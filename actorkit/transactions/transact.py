@@ -14,7 +14,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import CallError, DeclarationError, Unavailable
@@ -166,7 +166,7 @@ class Transact:
         _check_is_value(result)
         calls = list(run.added)
         if isinstance(result, Reply):
-            indexes = run.indexes_in(result)
+            indexes = run.indexes_in(cast("object", result))
             if anchor is not None:
                 calls.append(anchor.for_replies(indexes))
         elif anchor is not None:
@@ -194,7 +194,7 @@ class Transact:
             if self._anchor is not None:
                 return self._anchor.result_in(record, partial(self._replies, record))
             if isinstance(result, Reply):
-                return self._replies(record, run.indexes_in(result))
+                return self._replies(record, run.indexes_in(cast("object", result)))
         except Exception as error:  # classes of the user's check their values, and may raise anything
             raise unreadable_reply(self._name, "its function", error, writes=True) from error
         return result
@@ -242,7 +242,10 @@ def _check_is_value(result: object) -> None:
     if isinstance(result, Call):
         result.close()
         raise TypeError("The function has returned a call. Await the query, or return tx.reply_of(call).")
-    if isinstance(result, tuple | list) and any(isinstance(each, Call | Reply) for each in result):
+    parts: Sequence[object] = ()
+    if isinstance(result, tuple | list):
+        parts = cast("Sequence[object]", result)
+    if any(isinstance(each, Call | Reply) for each in parts):
         raise TypeError("The function has returned a call or a Reply among other values. Return tx.replies_of(...).")
 
 

@@ -71,6 +71,9 @@ def calls_of_a_read(notes):
         await asyncio.gather(*(system.get(Wallet, "prices").note(str(number)) for number in range(notes)))
         await system.transact(pay)
         await asyncio.sleep(60)
+        # On virtual time, a node has the time to watch each call for direct changes.
+        for entity in system.region.memory.here.values():
+            entity.checks = None
         before = (await stored_bytes(journal)).total()
         with counted_calls() as calls:
             for _ in range(10):
