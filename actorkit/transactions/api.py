@@ -191,11 +191,11 @@ def _items_of(calls: Sequence[Of[Any]]) -> tuple[Item, ...]:
     return tuple(items)
 
 
-def item_of(call: object, index: int | None, taker: str) -> Item:
+def item_of(call: Of[Any], index: int | None, taker: str) -> Item:
     """Use up a call for a transaction. Errors name its ``index``, and the function ``taker`` that got it."""
     if not isinstance(call, Call):
         raise TypeError(f"{_name_of(index)} {_describe(call, taker)}")
-    why = _why_unsuitable(cast("Call[Any]", call), taker)
+    why = _why_unsuitable(call, taker)
     if why:
         raise TypeError(f"{_name_of(index)}, {call.pid}.{call.handler.name}, {why}")
     call.close()

@@ -2,11 +2,13 @@
 
 import asyncio
 import gc
+from unittest.mock import patch
 
 import pytest
 
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence import direct_changes
 from actorkit.persistence.calls import Call
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, stored_bytes
@@ -71,9 +73,6 @@ def calls_of_a_read(notes):
         await asyncio.gather(*(system.get(Wallet, "prices").note(str(number)) for number in range(notes)))
         await system.transact(pay)
         await asyncio.sleep(60)
-        # On virtual time, a node has the time to watch each call for direct changes.
-        for entity in system.region.memory.here.values():
-            entity.checks = None
         before = (await stored_bytes(journal)).total()
         with counted_calls() as calls:
             for _ in range(10):
@@ -81,7 +80,9 @@ def calls_of_a_read(notes):
         return calls, (await stored_bytes(journal)).total() - before
 
     systems = ActorSystems()
-    return systems.run(measure(systems))
+    # As in ``counting.measure``: a busy node has no time to watch calls for direct changes.
+    with patch.multiple(direct_changes, _SAVED_MAX_S=1e-6, _SHARE=1e-12):
+        return systems.run(measure(systems))
 
 
 def test_a_checked_read_costs_the_same_with_ten_times_the_state():
