@@ -139,7 +139,10 @@ class CallError(ActorkitError):
     retryable: ClassVar[bool] = False
     """Whether the same call can be sent again without the risk that it takes effect twice."""
     call_index: int | None = None
-    """If the error comes from one call of a transaction, that call's index among the arguments of `atomically`."""
+    """If the error comes from one call of a transaction, that call's index among the arguments of `atomically`.
+
+    For `transact`, it counts the added calls.
+    """
 
 
 class Rejected(CallError):

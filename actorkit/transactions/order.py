@@ -125,3 +125,14 @@ def by_node(ranks: Iterable[tuple[int, str]], node_of: Callable[[str], int]) -> 
     That number, negated, takes the place of the level. So busy entities still come last.
     """
     return sorted([(level or -node_of(stream), stream) for level, stream in ranks])
+
+
+def writer_last(ranks: list[tuple[int, str]], is_reader: Callable[[str], bool]) -> list[tuple[int, str]]:
+    """Move the last entity that is no reader to the end. The last entity must store a record, which a reader can save.
+
+    That step goes against the order, so the transaction is sent back if it would have to wait long there.
+    """
+    for rank in reversed(ranks):
+        if not is_reader(rank[1]):
+            return [*(each for each in ranks if each != rank), rank]
+    return ranks

@@ -120,7 +120,9 @@ class Participant:
         level = self._holds.visit(entity, self._call)
         if level != max(hop.stops[0].level, 0):
             self._levels[entity.stream] = level
-            if hop.may_reorder and len(hop.stops) > 1 and (level, entity.stream) > hop.stops[1].rank:
+            # Readers alone raise an entity to level 1, and do not wait for each other.
+            is_busy = self._stores_share or level > 1
+            if is_busy and hop.may_reorder and len(hop.stops) > 1 and (level, entity.stream) > hop.stops[1].rank:
                 self._abort(again(entity.stream, "it is too busy to be held"))
                 return
         self._run_when_ready()

@@ -228,12 +228,11 @@ async def _reward(tx: Transaction, card: str, shopper: str, note: str) -> Reply[
     return tx.reply_of(tx.get(app.Shopper, shopper).deposit(stamps + cents % 2, note))
 
 
-@operation(card=CARDS, shopper=SHOPPERS, weight=2)
+@operation(card=lambda model: list(model.journal.cards), shopper=SHOPPERS, weight=2)
 async def reward(model: Model, real: Deployment, card: str, shopper: str) -> None:
     """The deposit depends on two reads. The second request reads another balance, and gets the first reply."""
-    cents = model.journal.cards.get(card, 0) + model.shopper(shopper).cents % 2
+    cents = model.journal.cards[card] + model.shopper(shopper).cents % 2
     expected = model.deposit(shopper, cents, model.request)
-    model.used_cards.add(card)
     for _ in range(2):
         node = real.node
         arguments = card, shopper, model.request

@@ -24,6 +24,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.back_up_amid_payment("reminder"), op.pay("cyd", "bob", 1, "deletion", "keyed"), op.restore(),
         op.retry_payment(),
     ],
+    "a transaction reads a card and a balance, before and after a restore": [
+        op.stamp("card-1", 3), op.back_up(), op.reward("card-1", "ann"), op.toggle_second_node(),
+        op.reward("card-1", "bob"), op.restore(), op.reward("card-1", "ann"),
+    ],
     "a key filter loads, expires and overflows": [
         op.deposit("ann", 10), op.back_up(), op.deposit_often(), op.restore(), op.deposit_often(), op.pass_time(28),
         op.deposit("ann", 10), op.deposit_often(), op.deposit_often(), op.deposit_often(),

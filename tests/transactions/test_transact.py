@@ -358,6 +358,15 @@ async def test_no_reply_is_stored_at_another_entity(system):
     assert [each.stream[-1] for each in records].count("a") == 1
 
 
+async def test_an_entity_that_is_only_read_stores_nothing_whatever_its_name(system):
+    async def copy(tx: Transaction, source: str) -> None:
+        tx.add(tx.get(Wallet, "m").deposit(await tx.get(Wallet, source).balance()))
+
+    for number in range(80):
+        await keyed(system, copy, "az"[number % 2], key=str(number), anchor="m")
+    assert {each.stream for each in await stored(system.store)} == {"transactions.Wallet/m"}
+
+
 async def test_the_write_token_of_a_retry_covers_the_entities_of_the_first_attempt(system):
     await system.get(Wallet, "ann").deposit(5)
     await keyed(system, sweep, "ann")
