@@ -42,7 +42,6 @@ Feature: TypeAlias = Literal[
     "packing",
     "partitions",
     "release_0_5",
-    "release_0_6",
     "retention",
     "steering",
     "transactions",
@@ -51,8 +50,8 @@ Feature: TypeAlias = Literal[
 """A journal feature that an earlier release would misread.
 
 Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
-``compact_transactions``, ``release_0_5`` and ``release_0_6``. The last two have no data of their own: a program uses
-them to recognize or lock out its releases that ran on an earlier actorkit than 0.5.0 or 0.6.0.
+``compact_transactions`` and ``release_0_5``. The latter has no data of its own: a program uses it to lock out its
+releases that ran on actorkit 0.4.0 or earlier.
 """
 
 

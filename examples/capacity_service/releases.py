@@ -8,9 +8,10 @@ from actorkit import ActorSystem
 
 __all__ = ["has_nodes_before_0_6"]
 
-_SUPPORTS: Final = "actorkit.supports.release_0_6;"
+_PROTOCOL_OF_0_5: Final = 5
+"""The newest version of the wire protocol that actorkit 0.5.0 supports."""
 
 
 def has_nodes_before_0_6(system: ActorSystem) -> bool:
     """Return whether a node runs that lacks ``Pool.depart`` and ``Pool.arrive``, and ignores a dry run."""
-    return any(_SUPPORTS not in member.supports for member in system.members if not member.client)
+    return any(member.protocol <= _PROTOCOL_OF_0_5 for member in system.members if not member.client)
