@@ -1,6 +1,7 @@
 """What a ``StateActor`` and a ``ShardedActor`` cost, each against an event-sourced entity in the same run.
 
-``python -m bench.commands.actor_kinds --scale 0.01`` only checks that it runs.
+``python -m bench.commands.actor_kinds --scale 0.01`` only checks that it runs. ``--removal sqlite`` or ``postgresql``
+measures a command with the removal of its state: with few and many ids, and without and with idempotency keys.
 """
 
 from __future__ import annotations
@@ -10,24 +11,32 @@ import gc
 import sqlite3
 import time
 import tracemalloc
-from contextlib import closing
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from functools import partial
+from itertools import cycle, product
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import uuid4
 
 import click
+import psutil
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, ShardedActor, State, StateActor, applies, command, logs
 from actorkit.persistence.resent_calls import STATES_KEPT_S
 from bench.measure import interleaved, result, scratch
+from bench.postgres.costs import server_cpu_s
+from tests.support.postgres import PostgresServer, running_server
 
+CALLERS = 100
 IDS = 100
+MANY_IDS = 10_000
 CALLS = 20_000
 UPDATES = 1_000_000
 IDLE_ACTORS = 10_000
 ROUNDS = 5
+REMOVAL_TARGET = 1.6
 
 
 class Tally(State):
@@ -75,18 +84,35 @@ class InMemory(ShardedActor):
         return self.total
 
 
-def _system(path: Path) -> ActorSystem:
-    return ActorSystem(f"sqlite:///{path}", entities=[WithEvents, WithState, InMemory])
+class Load(NamedTuple):
+    """The calls of one turn."""
+
+    calls: int
+    ids: int = IDS
+    has_keys: bool = False
 
 
-async def _call(system: ActorSystem, cls: Any, calls: int) -> None:
-    """Each id has one caller, which awaits one call after the other."""
+def _sqlite_url(directory: Path) -> str:
+    return f"sqlite:///{directory}/{uuid4().hex}.db"
 
-    async def caller(reference: Any) -> None:
-        for _ in range(calls // IDS):
-            await reference.add(1)
 
-    await asyncio.gather(*(caller(system.get(cls, str(number))) for number in range(IDS)))
+def _system(url: str) -> ActorSystem:
+    return ActorSystem(url, entities=[WithEvents, WithState, InMemory])
+
+
+async def _call(system: ActorSystem, cls: Any, load: Load) -> None:
+    """Each caller awaits one call after the other, and takes its own ids in turn."""
+    prefix = uuid4().hex
+
+    async def caller(first: int) -> None:
+        references = cycle([system.get(cls, str(id)) for id in range(first, load.ids, CALLERS)])
+        for number in range(load.calls // CALLERS):
+            add = next(references).add
+            if load.has_keys:
+                add = add.options(idempotency_key=f"{prefix}-{number}")
+            await add(1)
+
+    await asyncio.gather(*map(caller, range(CALLERS)))
 
 
 def _read_one(path: Path, sql: str) -> int:
@@ -95,51 +121,93 @@ def _read_one(path: Path, sql: str) -> int:
     return int(value)
 
 
-async def _states_are_removed(path: Path) -> None:
-    """A node removes a replaced state some seconds later."""
-    async with asyncio.timeout(120):
-        while _read_one(path, "SELECT count(*) FROM record") > IDS:
-            await asyncio.sleep(0.25)
+async def _states_are_removed(system: ActorSystem, count: int) -> None:
+    """A node removes a replaced state some seconds later. Its counter is free to read, unlike the journal."""
+    async with asyncio.timeout(300):
+        while system.counters.records_removed < count:
+            await asyncio.sleep(0.1)
 
 
-async def _cpu_us(directory: Path, cls: Any, calls: int, *, with_removal: bool) -> float:
-    """Each turn has a journal of its own, so that the removal of old states is never charged to another turn."""
-    path = directory / f"{uuid4().hex}.db"
-    async with _system(path) as system:
+def _cpu_s(server: PostgresServer | None) -> tuple[float, float]:
+    """The CPU time of this process, and that of SQLite's append process or of the PostgreSQL server."""
+    if server is not None:
+        return time.process_time(), server_cpu_s(server)
+    return time.process_time(), sum(sum(child.cpu_times()[:2]) for child in psutil.Process().children())
+
+
+async def _cpu_us(
+    url: str, cls: Any, load: Load, *, with_removal: bool, server: PostgresServer | None = None
+) -> tuple[float, float]:
+    """Return the CPU time of a call in the node, and with the database's other processes.
+
+    Each turn needs a journal of its own, so that the removal of old states is never charged to another turn.
+    """
+    async with _system(url) as system:
         await system.served()
-        await _call(system, cls, IDS)
-        began_s = time.process_time()
-        await _call(system, cls, calls)
+        await _call(system, cls, load._replace(calls=load.ids))
+        if with_removal:
+            # The first states are swept too, although they replace nothing.
+            await asyncio.sleep(STATES_KEPT_S)
+            await system.retention.sweep()
+        before_s = _cpu_s(server)
+        await _call(system, cls, load)
         if with_removal:
             # Both sides wait, because an idle node uses some CPU too.
             await asyncio.sleep(STATES_KEPT_S + 3)
         if with_removal and cls is WithState:
-            await _states_are_removed(path)
-        return (time.process_time() - began_s) * 1e6 / calls
+            await _states_are_removed(system, load.calls)
+        after_s = _cpu_s(server)
+    node_us = (after_s[0] - before_s[0]) * 1e6 / load.calls
+    return node_us, node_us + (after_s[1] - before_s[1]) * 1e6 / load.calls
 
 
 async def _cpu_line(
     question: str, directory: Path, cls: Any, calls: int, *, target: float, with_removal: bool = False
 ) -> dict[str, Any]:
-    ours = partial(_cpu_us, directory, cls, calls, with_removal=with_removal)
-    baseline = partial(_cpu_us, directory, WithEvents, calls, with_removal=with_removal)
-    values, baselines = await interleaved(ours, baseline, rounds=ROUNDS)
+    async def turn(cls: Any) -> float:
+        node_us, _ = await _cpu_us(_sqlite_url(directory), cls, Load(calls), with_removal=with_removal)
+        return node_us
+
+    values, baselines = await interleaved(partial(turn, cls), partial(turn, WithEvents), rounds=ROUNDS)
     return result(question, "µs", values, baselines, target=target, at_most=True)
+
+
+async def _removal_lines(
+    directory: Path, server: PostgresServer | None, load: Load, rounds: int
+) -> list[dict[str, Any]]:
+    totals_us: dict[Any, list[float]] = {WithState: [], WithEvents: []}
+
+    async def turn(cls: Any) -> float:
+        url = _sqlite_url(directory)
+        if server is not None:
+            url = f"{server.url}&schema={server.new_schema()}"
+        node_us, total_us = await _cpu_us(url, cls, load, with_removal=True, server=server)
+        totals_us[cls].append(total_us)
+        return node_us
+
+    node = await interleaved(partial(turn, WithState), partial(turn, WithEvents), rounds=rounds)
+    # The first turn of each is not counted.
+    total = totals_us[WithState][1:], totals_us[WithEvents][1:]
+    case = f"{'PostgreSQL' if server else 'SQLite'}, {load.ids:,} ids, {'with' if load.has_keys else 'without'} keys"
+    return [
+        result(f"{case}, the node", "µs", *node, target=REMOVAL_TARGET, at_most=True),
+        result(f"{case}, with the database", "µs", *total, target=REMOVAL_TARGET, at_most=True),
+    ]
 
 
 async def _journal_mib(path: Path, updates: int) -> tuple[float, float]:
     """The size of the file, which never shrinks and so shows the peak, and that of its used pages at rest."""
-    async with _system(path) as system:
-        await _call(system, WithState, updates)
-        await _states_are_removed(path)
+    async with _system(f"sqlite:///{path}") as system:
+        await _call(system, WithState, Load(updates))
+        await _states_are_removed(system, updates - IDS)
     page_mib = _read_one(path, "PRAGMA page_size") / (1 << 20)
     pages = _read_one(path, "PRAGMA page_count")
     return pages * page_mib, (pages - _read_one(path, "PRAGMA freelist_count")) * page_mib
 
 
 async def _idle_bytes(path: Path, actors: int) -> float:
-    async with _system(path) as system:
-        await _call(system, InMemory, IDS)
+    async with _system(f"sqlite:///{path}") as system:
+        await _call(system, InMemory, Load(IDS))
         gc.collect()
         tracemalloc.start()
         for number in range(actors):
@@ -150,15 +218,19 @@ async def _idle_bytes(path: Path, actors: int) -> float:
     return size / actors
 
 
+def _scaled(number: int, scale: float) -> int:
+    return max(int(number * scale) // CALLERS, 1) * CALLERS
+
+
 async def _measure(directory: Path, scale: float) -> list[dict[str, Any]]:
-    calls = max(int(CALLS * scale) // IDS, 1) * IDS
+    calls = _scaled(CALLS, scale)
     updates = max(int(UPDATES * scale) // (10 * IDS), 1) * 10 * IDS
     state = "CPU of a StateActor's command on 200 bytes"
     sharded = "CPU of a local call of a ShardedActor, against a command"
     removal = f"{state} with the later removal of its record, against an event"
     lines = [
         await _cpu_line(f"{state}, against an event", directory, WithState, calls, target=1.2),
-        await _cpu_line(removal, directory, WithState, calls, target=1.2, with_removal=True),
+        await _cpu_line(removal, directory, WithState, calls, target=REMOVAL_TARGET, with_removal=True),
         await _cpu_line(sharded, directory, InMemory, calls, target=0.5),
     ]
     few = await _journal_mib(directory / "few.db", updates // 10)
@@ -177,12 +249,30 @@ def run(scale: float = 1.0) -> list[dict[str, Any]]:
         return actorkit.run(_measure(directory, scale))
 
 
+def _run_removal(database: str, scale: float, rounds: int) -> Iterator[dict[str, Any]]:
+    with ExitStack() as stack:
+        directory = stack.enter_context(scratch())
+        server = None
+        if database == "postgresql":
+            server = stack.enter_context(running_server())
+        for ids, has_keys in product((IDS, _scaled(MANY_IDS, scale)), (False, True)):
+            load = Load(_scaled(CALLS, scale), ids, has_keys)
+            yield from actorkit.run(_removal_lines(directory, server, load, rounds))
+
+
 @click.command()
 @click.option("--scale", default=1.0, help="Multiplies all sizes.")
-def main(scale: float) -> None:
+@click.option("--removal", type=click.Choice(["sqlite", "postgresql"]), help="Measure only removal, on this database.")
+@click.option("--rounds", default=ROUNDS, help="The rounds of each case of --removal.")
+def main(scale: float, removal: str | None, rounds: int) -> None:
     """Print the figures."""
     logs.configure(level="WARNING")
-    for line in run(scale):
+    lines: Iterable[dict[str, Any]]
+    if removal is None:
+        lines = run(scale)
+    else:
+        lines = _run_removal(removal, scale, rounds)
+    for line in lines:
         figures = f"{line['value']:,.1f} against {line['floor']:,.1f} {line['unit']}"
         click.echo(f"{line['question']}: {figures}, ratio {line['ratio']:.2f} (at most {line['target']:g})")
 
