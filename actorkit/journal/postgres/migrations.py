@@ -251,6 +251,11 @@ ALTER TABLE record ADD COLUMN IF NOT EXISTS crc integer;
 """
 """The column of ``actorkit.journal.engine.checksums``. Adding it reads no record, but briefly locks the table."""
 
+_BULK_REMOVAL: Final = """
+-- This revision changes no table.
+"""
+"""Only replaces the server functions. The earlier ``remove_records`` has the same effect, but is slower."""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
@@ -265,6 +270,7 @@ REVISIONS: Final = (
     _RUN_ATTRIBUTES,
     LISTED_FEATURES,
     _CHECKSUMS,
+    _BULK_REMOVAL,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the

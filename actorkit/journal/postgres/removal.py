@@ -56,6 +56,14 @@ _WALK_OUTCOMES: Final = f"""
 
 _REMOVE: Final = "SELECT * FROM {schema}.remove_records($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) WHERE {guard}"
 
+_OWN_GAPS: Final = "generate_series(coalesce(gaps_end[n - 1], 0) + 1, gaps_end[n])"
+"""The indexes of the gaps of the removal ``n``."""
+_UP_TO: Final = """ARRAY(
+            SELECT found.ctid FROM unnest(valid) AS n CROSS JOIN LATERAL (
+                SELECT ctid FROM {table} WHERE stream = names[n] AND sequence <= untils[n] ORDER BY sequence OFFSET 0
+            ) AS found)"""
+"""The rows of a table that the valid removals make obsolete."""
+
 FUNCTIONS: Final = f"""
 -- Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch.
 CREATE OR REPLACE FUNCTION add_gap(new_first bigint, new_last bigint, new_epoch bigint) RETURNS void
@@ -95,44 +103,69 @@ CREATE OR REPLACE FUNCTION remove_records(
     wholes boolean[], gaps_end integer[], firsts bigint[], lasts bigint[], gap_epochs bigint[]
 ) RETURNS SETOF boolean LANGUAGE plpgsql AS $$
 DECLARE
-    stream_id bigint;
-    gaps_start integer;
-    is_valid boolean;
+    has_pages boolean;
+    low integer := 1;
+    high integer;
+    valid integer[];
+    spans integer[];
     advancing integer[] := ARRAY[]::integer[];
     advanced record;
 BEGIN
-    PERFORM FROM shard WHERE shard = ANY(shards) ORDER BY shard FOR NO KEY UPDATE;
-    FOR n IN 1 .. cardinality(shards) LOOP
-        gaps_start := coalesce(gaps_end[n - 1], 0) + 1;
-        stream_id := (SELECT id FROM stream WHERE name = names[n]);
-        is_valid := stream_id IS NOT NULL AND (SELECT epoch FROM shard WHERE shard = shards[n]) = epochs[n]
-            AND NOT EXISTS (
-                SELECT FROM unnest(
-                    firsts[gaps_start : gaps_end[n]] || origins[n], lasts[gaps_start : gaps_end[n]] || origins[n]
-                ) AS asked(low, high)
-                WHERE (SELECT first FROM gap WHERE last >= low ORDER BY last LIMIT 1) <= high
-                    OR overlaps_page(low, high));
-        IF is_valid AND wholes[n] THEN
-            is_valid := NOT EXISTS (
-                SELECT FROM (SELECT log FROM record WHERE stream = stream_id OFFSET 0) AS own WHERE NOT EXISTS (
-                    SELECT FROM generate_series(gaps_start, gaps_end[n]) AS g
-                    WHERE log BETWEEN firsts[g] AND lasts[g]));
-        END IF;
-        RETURN NEXT is_valid;
-        CONTINUE WHEN NOT is_valid;
-        FOR g IN gaps_start .. gaps_end[n] LOOP
-            DELETE FROM record WHERE log BETWEEN firsts[g] AND lasts[g];
-            PERFORM add_gap(firsts[g], lasts[g], gap_epochs[g]);
-        END LOOP;
-        DELETE FROM snapshot WHERE stream = names[n] AND sequence <= untils[n];
-        DELETE FROM origin WHERE stream = names[n] AND sequence <= untils[n];
-        IF completes[n] THEN
-            UPDATE origin SET pending_type = NULL WHERE stream = names[n] AND sequence = untils[n] + 1;
-        END IF;
-        IF wholes[n] THEN
-            DELETE FROM stream WHERE id = stream_id;
-            advancing := advancing || shards[n];
-        END IF;
+    PERFORM FROM shard WHERE shard = ANY(ARRAY(SELECT DISTINCT unnest(shards))) ORDER BY shard FOR NO KEY UPDATE;
+    has_pages := (SELECT first FROM gap_page ORDER BY first LIMIT 1) IS NOT NULL;
+    -- Each statement covers the removals `low` to `high`, which are of different streams. A stream's next removal is
+    -- checked against the gaps of its earlier one.
+    WHILE low <= cardinality(shards) LOOP
+        SELECT coalesce(min(places[2]) - 1, cardinality(shards)) INTO high FROM (
+            SELECT array_agg(n ORDER BY n) AS places FROM generate_series(low, cardinality(shards)) AS n
+            GROUP BY names[n]) AS repeated;
+        valid := ARRAY(
+            SELECT n FROM generate_series(low, high) AS n
+            CROSS JOIN LATERAL (SELECT id FROM stream WHERE name = names[n] LIMIT 1) AS known
+            WHERE (SELECT epoch FROM shard WHERE shard = shards[n]) = epochs[n]
+                AND (
+                    SELECT true FROM (
+                        SELECT firsts[g], lasts[g] FROM (SELECT {_OWN_GAPS} AS g) AS own
+                        UNION ALL SELECT origins[n], origins[n]) AS asked(since, until)
+                    WHERE (SELECT first FROM gap WHERE last >= since ORDER BY last LIMIT 1) <= until
+                        OR CASE WHEN has_pages THEN overlaps_page(since, until) END
+                    LIMIT 1) IS NULL
+                AND CASE WHEN wholes[n] THEN (
+                    SELECT true FROM (SELECT log FROM record WHERE stream = known.id OFFSET 0) AS own
+                    WHERE (SELECT true FROM {_OWN_GAPS} AS g WHERE log BETWEEN firsts[g] AND lasts[g] LIMIT 1) IS NULL
+                    LIMIT 1) END IS NULL);
+        RETURN QUERY SELECT place IS NOT NULL FROM generate_series(low, high) AS n
+            FULL JOIN unnest(valid) AS place ON place = n ORDER BY n;
+        low := high + 1;
+        spans := ARRAY(SELECT {_OWN_GAPS} FROM unnest(valid) AS n);
+
+        DELETE FROM record WHERE ctid = ANY(ARRAY(
+            SELECT found.ctid FROM unnest(spans) AS g CROSS JOIN LATERAL (
+                SELECT ctid FROM record WHERE log BETWEEN firsts[g] AND lasts[g] ORDER BY log OFFSET 0) AS found));
+        -- The stored neighbours are taken out, merged with the new gaps, and put back.
+        WITH neighbour AS (
+            DELETE FROM gap WHERE last = ANY(ARRAY(
+                SELECT firsts[g] - 1 FROM unnest(spans) AS g
+                UNION ALL
+                SELECT next.last FROM unnest(spans) AS g CROSS JOIN LATERAL (
+                    SELECT first, last FROM gap WHERE last > lasts[g] ORDER BY last LIMIT 1) AS next
+                WHERE next.first = lasts[g] + 1))
+            RETURNING first, last, epoch)
+        INSERT INTO gap SELECT max(last), min(first), epoch FROM (
+            -- Within a run of adjacent gaps, the number of earlier positions that are in none of these is constant.
+            SELECT *, last - sum(last - first + 1) OVER (PARTITION BY epoch ORDER BY first) AS others FROM (
+                SELECT * FROM neighbour
+                UNION ALL SELECT firsts[g], lasts[g], gap_epochs[g] FROM unnest(spans) AS g) AS both_kinds
+        ) AS counted GROUP BY epoch, others;
+
+        DELETE FROM snapshot WHERE ctid = ANY({_UP_TO.format(table="snapshot")});
+        DELETE FROM origin WHERE ctid = ANY({_UP_TO.format(table="origin")});
+        UPDATE origin SET pending_type = NULL WHERE ctid = ANY(ARRAY(
+            SELECT (SELECT ctid FROM origin WHERE stream = names[n] AND sequence BETWEEN untils[n] + 1 AND untils[n] + 1
+                ORDER BY sequence LIMIT 1)
+            FROM unnest(valid) AS n WHERE completes[n]));
+        DELETE FROM stream WHERE name = ANY(ARRAY(SELECT names[n] FROM unnest(valid) AS n WHERE wholes[n]));
+        advancing := advancing || ARRAY(SELECT shards[n] FROM unnest(valid) AS n WHERE wholes[n]);
     END LOOP;
     FOR advanced IN UPDATE shard SET head = head + 1 WHERE shard = ANY(advancing)
         RETURNING (shard::bigint << {POSITION_BITS}) + head AS log, epoch

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.engine.packed_gaps import WINDOW, gaps_of_page, window_of
+from actorkit.journal.engine.packed_gaps import WINDOW
 from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.sqlite.statements import look_up
 
@@ -55,11 +55,6 @@ class SqliteGapTables:
             return True
 
         return await self._database.write(replace, pages=lambda: 8 + len(rows) // 50)
-
-
-def overlaps_page(db: sqlite3.Connection, first: int, last: int) -> bool:
-    """Return True if any position from ``first`` to ``last`` lies in a gap that is stored in a bitmap page."""
-    return any(any(gaps_of_page(page, first - 1, last)) for page in _pages_in(db, window_of(first), last))
 
 
 def _pages_in(db: sqlite3.Connection, low: int, high: int) -> list[GapPage]:
