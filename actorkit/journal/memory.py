@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from heapq import nlargest, nsmallest
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, TypeAlias
 
 from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
@@ -66,6 +66,8 @@ from actorkit.journal.records import (
     KeyCursor,
     KeyPage,
     NewEvent,
+    Oldest,
+    OldestQuery,
     Outdated,
     PendingOrigin,
     Presence,
@@ -144,6 +146,29 @@ class _Stream:
         self.keyed: list[Recorded] = []
         """The records with an idempotency key, by time and then in the order of appending."""
         self.newest: dict[str, Recorded] = {}
+
+
+def _oldest(stream: _Stream, limit: int, query: OldestQuery) -> Oldest:
+    """Return one stream's result of ``read_oldest``."""
+
+    def is_plain(event: Recorded) -> bool:
+        is_replaceable = event.type == query.type and event.time_us <= query.until_us
+        return is_replaceable and event.key is None and query.mark not in event.metadata
+
+    events = stream.events[:limit]
+    skipped = [(event.position, event.epoch) for event in takewhile(is_plain, events)][:-1]
+    oldest = Oldest(skipped, events[len(skipped) :], [], None, None)
+    following = {event.position + 1 for event in events if event.key is not None}
+    if following:
+        oldest.copies = [each for each in stream.outcomes if each.position in following]
+    if any(len(each.payload) + len(each.outcome or b"") > query.max_bytes for each in oldest.events + oldest.copies):
+        oldest = Oldest([], [], [], None, None)
+    if stream.outcomes:
+        oldest.outcomes_us = min((each.time_us for each in stream.keyed), default=0)
+        if oldest.outcomes_us < query.keys_since_us:
+            kept = (each.position for each in stream.keyed if each.time_us >= query.keys_since_us)
+            oldest.kept_position = next(kept, None)
+    return oldest
 
 
 class MemoryJournal:
@@ -770,6 +795,10 @@ class MemoryJournal:
         return [each for each in self._streams.get(stream, _NO_STREAM).outcomes if after < each.position < before][
             :limit
         ]
+
+    async def read_oldest(self, limits: Mapping[str, int], query: OldestQuery) -> dict[str, Oldest]:
+        self._check_open()
+        return {name: _oldest(self._streams[name], limits[name], query) for name in limits if name in self._streams}
 
     async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
         self._check_open()

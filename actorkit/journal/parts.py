@@ -36,6 +36,8 @@ from actorkit.journal.records import (
     IdPage,
     KeyCursor,
     KeyPage,
+    Oldest,
+    OldestQuery,
     PendingOrigin,
     PendingRow,
     Posted,
@@ -488,6 +490,22 @@ class Removals(Protocol):
         ...
 
 
+class OldestRecords(Protocol):
+    """The read before a removal of replaced states. In a store without this part, each entity costs two reads."""
+
+    async def read_oldest(self, limits: Mapping[str, int], query: OldestQuery) -> dict[str, Oldest]:
+        """Read the beginnings of many streams. The cost must not depend on the number of their other records.
+
+        Args:
+            limits: The maximum number of events of each stream, skipped ones included. At least 1.
+            query: The conditions for all streams.
+
+        Returns:
+            The result for each stream that exists.
+        """
+        ...
+
+
 class RemovedIds(Protocol):
     """Stores how often retention has removed each run id, in pages of counts.
 
@@ -868,6 +886,7 @@ class OwnParts:
     recent: EventReader | None = None
     bulk: BulkReads | None = None
     key_pages: KeyPages | None = None
+    oldest: OldestRecords | None = None
     removed_ids: RemovedIds | None = None
     fences: Fences | None = None
     token_salt: TokenSalt | None = None
@@ -964,6 +983,12 @@ class StoreParts:
     def removals(self) -> Removals | None:
         """The operations behind deletion and retention. A store declares them with ``removes_records``."""
         return self._store if getattr(self._store, "removes_records", False) else None
+
+    @property
+    def oldest(self) -> OldestRecords | None:
+        """The read before a removal of replaced states. ``None`` if it would bypass an overridden read."""
+        part: OldestRecords | None = _shortcut(self._store, "oldest", "read_oldest", "read_stream", "read_outcomes")
+        return part
 
     @property
     def removed_ids(self) -> RemovedIds | None:

@@ -686,6 +686,38 @@ class Removal(NamedTuple):
     """
 
 
+class OldestQuery(NamedTuple):
+    """The conditions of ``read_oldest``. An event is *plain* if it has no key, and meets the first three."""
+
+    type: str
+    until_us: int
+    """The latest time of a plain event."""
+    mark: bytes
+    """The metadata of a plain event does not contain these bytes."""
+    keys_since_us: int
+    """Idempotency keys from before this time have expired."""
+    max_bytes: int
+    """The maximum size of the payload and the outcome of one returned record."""
+
+
+class Oldest(msgspec.Struct, gc=False):
+    """The beginning of a stream, as retention needs it.
+
+    The first three fields are empty if one of their records is too large, or if the stream has archived records.
+    """
+
+    skipped: list[tuple[int, int]]
+    """The position and the epoch of each plain event with which the stream begins, except the last one. Ascending."""
+    events: list[Recorded]
+    """The events after those, ascending."""
+    copies: list[Recorded]
+    """The records without an event that directly follow one of the ``events`` with an idempotency key."""
+    outcomes_us: int | None
+    """The time of the oldest key in the database, or 0. ``None`` if it is certain that each record holds an event."""
+    kept_position: int | None
+    """The position of a record with the oldest key that has not expired, if ``outcomes_us`` is an expired time."""
+
+
 class GapRow(NamedTuple):
     """A row of the table ``gap``."""
 

@@ -95,12 +95,20 @@ async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorde
 
 def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
     """Return the gaps that would be left if these records were removed. The records must belong to one shard."""
+    ordered = sorted(records, key=attrgetter("position"))
+    if not ordered:
+        return ()
+    return gaps_at(ordered[0].shard, [(record.position, record.epoch) for record in ordered])
+
+
+def gaps_at(shard: int, places: Iterable[tuple[int, int]]) -> tuple[Gap, ...]:
+    """Like ``gaps_of``, for the position and the epoch of each record, ascending."""
     gaps: list[list[int]] = []
-    for record in sorted(records, key=attrgetter("position")):
-        if gaps and gaps[-1][2] == record.position - 1 and gaps[-1][3] == record.epoch:
-            gaps[-1][2] = record.position
+    for position, epoch in places:
+        if gaps and gaps[-1][2] == position - 1 and gaps[-1][3] == epoch:
+            gaps[-1][2] = position
         else:
-            gaps.append([record.shard, record.position, record.position, record.epoch])
+            gaps.append([shard, position, position, epoch])
     return tuple(starmap(Gap, gaps))
 
 

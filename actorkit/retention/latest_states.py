@@ -4,6 +4,9 @@ Every state is a stream start, so the journal lists each as pending until the re
 the outcomes of idempotency keys, which are records of their own and stay for the key window. So a sweep lists two
 ranges: the starts that are new since the last sweep, and those beyond the window.
 
+Each round takes many entities, and costs one read and one transaction. The store skips the states that no retry can
+need, so only their positions are read. ``Trimmer`` decides about the other records.
+
 Release 0.5.0 and custom stores keep a key in its state's record. That record stays for the window, and so do the
 entity's later ones, because a stream has no holes.
 """
@@ -11,6 +14,7 @@ entity's later ones, because a stream has no holes.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,23 +22,27 @@ from math import inf
 from typing import Any, Final
 
 from actorkit.cluster.cluster import Cluster
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.partitioned.groups import in_partition, partition_count
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Recorded, Store
+from actorkit.journal.records import Oldest, OldestQuery
 from actorkit.journal.removal import PendingOrigin, Removal
 from actorkit.persistence.key_filter import keys_window_us
 from actorkit.persistence.resent_calls import STATES_KEPT_S
 from actorkit.persistence.state_records import STATE_MAX_BYTES
 from actorkit.persistence.stream_starts import DELETED
 from actorkit.retention.sweeper import LISTED_AT_ONCE, Job, Sweeper
-from actorkit.retention.trimming import Trimmer
+from actorkit.retention.trimming import StatesRemoval, Trimmer
 from actorkit.sharding.shard import Shard
 
 _INTERVAL_S: Final = 2.0
 _IDLE_INTERVAL_MAX_S: Final = 3600.0
 _JUMP_US: Final = 500_000
 _STEP_STARTS: Final = 50_000
-_ROUND_RECORDS_MIN: Final = 2
+_STREAM_RECORDS_MIN: Final = 3
+_ROUND_STREAMS: Final = 1_024
+"""The most entities in one transaction. The event loop plans their removals without a pause."""
 _ROUND_RECORDS: Final = 4_000
 """The most records that one transaction removes. It must keep up with the commits of a busy node."""
 _ROUND_BYTES: Final = 8 << 20
@@ -57,8 +65,6 @@ class StateSweeper(Sweeper):
         """The last start that a sweep has handled. Earlier ones that are still pending wait for their keys."""
         self._expired = _BEGINNING
         """The same among the starts beyond the key window. Earlier ones wait for a run, and are listed only seldom."""
-        self._keyed: set[str] = set()
-        """The entities whose oldest outcomes were all needed. They are read again when the starts are listed again."""
         self._relist_s = 0.0
         self._shards: set[int] = set()
         self._largest_bytes = STATE_MAX_BYTES
@@ -144,11 +150,9 @@ class StateSweeper(Sweeper):
         if self._services.loop.time() >= self._relist_s:
             self._relist_s = self._services.loop.time() + self._idle_s()
             self._expired = _BEGINNING
-            self._keyed.clear()
         await self._trim_all(trimmer, dict.fromkeys(sorted(self.faulty), _ALL), until_us)
         expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
         while expired_us > 0 and (starts := await self._starts(self._expired, expired_us)):
-            self._keyed.difference_update(start.stream for start in starts)
             await self._trim_all(trimmer, _by_stream(starts), until_us)
             self._expired = starts[-1]
         while starts := await self._starts(self._listed, until_us):
@@ -174,38 +178,80 @@ class StateSweeper(Sweeper):
 
     async def _trim_all(self, trimmer: Trimmer, listed: dict[str, range], until_us: int) -> None:
         """Remove each entity's records before the last of its ``listed`` versions, in rounds."""
-        finished: set[str] = set()
+        shards = {stream: self._region.shard_of(stream) for stream in listed if stream not in self._postponed}
+        # The entities of one shard go into one transaction, where their gaps join.
+        waiting = deque(sorted(shards, key=lambda stream: shards[stream].number))
 
-        async def plan(share: int, stream: str) -> Removal | None:
-            versions = listed[stream]
-            most = max(min(_ROUND_RECORDS, _ROUND_BYTES // self._largest_bytes) // share, _ROUND_RECORDS_MIN)
-            # The record before the first listed one is the state that an earlier sweep has left.
-            records = await self._services.store.read_stream(stream, after=0, limit=min(len(versions), most) + 1)
+        async def plan(limits: dict[str, int], read: dict[str, Oldest], stream: str) -> StatesRemoval | None:
+            oldest = read.get(stream)
+            if oldest is None or not oldest.events:
+                oldest = await trimmer.read_oldest(stream, limits[stream], oldest)
+            records = oldest.events
             if not records:
                 return None
             self._note_sizes(records)
-            shard = self._region.shard_of(stream)
-            has_more = records[-1].sequence < versions[-1] and len(records) > min(len(versions), most)
-            removal = await trimmer.next_states(
-                shard.number, shard.epoch, records, until_us, self._keyed, has_more=has_more
-            )
-            if removal is not None:
-                if stream in self._keyed and removal.until + 1 >= versions[-1]:
-                    finished.add(stream)
-                listed[stream] = range(min(removal.until + 2, versions[-1]), versions.stop)
-                await self._erase_deleted(records, removal)
-            return removal
+            is_full = len(oldest.skipped) + len(records) == limits[stream]
+            is_partial = is_full and records[-1].sequence < listed[stream][-1]
+            shard = shards[stream]
+            states = await trimmer.next_states(shard.number, shard.epoch, oldest, until_us, is_partial=is_partial)
+            if states is not None:
+                await self._erase_deleted(records, states.removal)
+            return states
 
-        # The entities of one shard go into one transaction, where their gaps join.
-        by_shard = sorted(listed, key=lambda stream: self._region.shard_of(stream).number)
-        for streams in self._batches(by_shard):
-            while streams:
-                streams = await self._remove_once(streams, partial(plan, len(streams)))
-                streams = [stream for stream in streams if stream not in finished]
+        async def plan_outcomes(
+            removed: dict[str, StatesRemoval], limit: int, stream: str
+        ) -> tuple[Removal, bool] | None:
+            return await trimmer.next_outcomes(removed[stream], limit)
+
+        while True:
+            limits = self._next_round(waiting, listed, shards)
+            if not limits:
+                return
+            query = trimmer.oldest_query(until_us, _ROUND_BYTES // sum(limits.values()))
+            read = await self._read_oldest(limits, query)
+            planned = await self._each(list(limits), partial(plan, limits, read))
+            with_outcomes: list[str] = []
+            for removal in await self._carry_out([states.removal for states in planned.values()]):
+                stream = removal.stream
+                if planned[stream].has_more:
+                    listed[stream] = range(removal.until + 2, listed[stream].stop)
+                    waiting.appendleft(stream)
+                elif planned[stream].outcomes_before:
+                    with_outcomes.append(stream)
+            await self._remove_outcomes(with_outcomes, partial(plan_outcomes, planned))
+
+    def _next_round(self, waiting: deque[str], listed: dict[str, range], shards: dict[str, Shard]) -> dict[str, int]:
+        """Take the entities for one read and one transaction. Return how many records to read of each."""
+        limits: dict[str, int] = {}
+        left = min(_ROUND_RECORDS, _ROUND_BYTES // self._largest_bytes)
+        while waiting and len(limits) < _ROUND_STREAMS and (left > _STREAM_RECORDS_MIN or not limits):
+            stream = waiting.popleft()
+            if shards[stream].direct:
+                # The record before the first listed one is the state that an earlier sweep has left.
+                limits[stream] = min(len(listed[stream]) + 1, max(left, _STREAM_RECORDS_MIN))
+                left -= limits[stream]
+        return limits
+
+    async def _read_oldest(self, limits: dict[str, int], query: OldestQuery) -> dict[str, Oldest]:
+        """Read the beginnings of many entities at once, as far as the store can."""
+
+        async def read(store: Store) -> dict[str, Oldest]:
+            part = parts_of(store).oldest
+            if part is None:
+                return {}
+            return await part.read_oldest(limits, query)
+
+        try:
+            return await in_partition(self._services.store, self._partition, read)
+        except JournalFailed:
+            raise
+        except JournalError:
+            # One damaged record can fail this read. Separate reads find its entity, and report the error.
+            return {}
 
     def _note_sizes(self, records: Sequence[Recorded]) -> None:
         largest_bytes = max([len(record.payload) + len(record.outcome or b"") for record in records])
-        self._largest_bytes = max(largest_bytes, self._largest_bytes // 2)
+        self._largest_bytes = max(largest_bytes, self._largest_bytes // 2, 1)
 
     async def _erase_deleted(self, records: Sequence[Recorded], removal: Removal) -> None:
         """Remove the other copies of a deleted state first. Once the records are gone, no sweep returns to them."""

@@ -216,10 +216,10 @@ class _LeftoverSweeper(Sweeper):
         if not may_remove and "transactions" not in features:
             return
 
-        async def plan(is_deleted: Mapping[str, bool], stream: str) -> Removal | None:
+        async def plan(is_deleted: Mapping[str, bool], limit: int, stream: str) -> tuple[Removal, bool] | None:
             shard = self._region.shard_of(stream)
-            removal = await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
-            return removal if removal is not None and (may_remove or await self._turn_on("deletion")) else None
+            page = await trimmer.next_leftovers(shard.number, shard.epoch, stream, limit, is_deleted=is_deleted[stream])
+            return page if page is not None and (may_remove or await self._turn_on("deletion")) else None
 
         archived = await in_partition(store, self._partition, _archive_boundaries)
         while page := await self._list(partial(scan_streams, type=self.type), after):
@@ -231,8 +231,7 @@ class _LeftoverSweeper(Sweeper):
             if self._keeps_state:
                 # Only a later state lets ``StateSweeper`` remove these. As for a deleted entity, the stream stays.
                 is_deleted = {each.stream: True for each in page if each.has_outcomes} | is_deleted
-            for streams in self._batches(is_deleted):
-                await self._remove(streams, partial(plan, is_deleted))
+            await self._remove_outcomes(list(is_deleted), partial(plan, is_deleted))
 
     async def _remove_shares(self, trimmer: Trimmer, archived: Mapping[int, int], stream: str) -> bool:
         """Remove the expired records without events that transactions have left. Return False if interrupted.

@@ -33,6 +33,7 @@ The interval is long because each sweep lists every entity, and idempotency keys
 """
 LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
+_OUTCOMES_AT_ONCE: Final = 3_200
 _POSTPONED_MAX: Final = 100_000
 
 
@@ -118,20 +119,39 @@ class Sweeper(ABC):
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
         """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""
         while streams:
-            streams = await self._remove_once(streams, plan)
+            done = await self._carry_out(list((await self._each(streams, plan)).values()))
+            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
 
-    async def _remove_once(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> list[str]:
-        """Do one round of ``_remove``, in one transaction. Return the entities that need another."""
-        removals = list((await self._each(streams, plan)).values())
+    async def _remove_outcomes(
+        self, streams: list[str], plan: Callable[[int, str], Awaitable[tuple[Removal, bool] | None]]
+    ) -> None:
+        """Remove outcomes page by page. ``plan`` takes the length of a page, and also returns whether more may follow.
+
+        A read can cost as much as all of an entity's outcomes. So the pages grow, and fewer entities share a round.
+        """
+        share = _STREAMS_AT_ONCE
+        while streams:
+            plan_page = partial(plan, _OUTCOMES_AT_ONCE // share)
+            unfinished: list[str] = []
+            for batch in self._batches(streams, share):
+                pages = await self._each(batch, plan_page)
+                done = await self._carry_out([removal for removal, _ in pages.values()])
+                unfinished += [removal.stream for removal in done if pages[removal.stream][1]]
+            streams = unfinished
+            share = max(share // 4, 1)
+
+    async def _carry_out(self, removals: list[Removal]) -> list[Removal]:
+        """Remove records in one transaction. Return the removals that were not outdated."""
         if not removals:
             return []
         results = await self._removing.remove_records(removals)
         done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
         for removal in done:
-            self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
+            for gap in removal.gaps:
+                self._services.counters.records_removed += gap.last - gap.first + 1
             if removal.whole:
                 self._passivate(removal.stream)
-        return [removal.stream for removal in done if not removal.completes and not removal.whole]
+        return done
 
     def _passivate(self, stream: str) -> None:
         """Passivate an entity whose records were all removed, if it is idle.
@@ -142,22 +162,33 @@ class Sweeper(ABC):
         if entity is not None and entity.idle:
             self._region.memory.remove(entity)
 
-    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
+    def _batches(self, streams: Iterable[str], size: int = _STREAMS_AT_ONCE) -> list[list[str]]:
         due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
-        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
+        return [due[start : start + size] for start in range(0, len(due), size)]
 
     async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
-        """Run ``work`` for each entity concurrently, and return the results.
+        """Run ``work`` for each entity, for several at once, and return the results in the order of ``streams``.
 
         An entity for which ``work`` fails or returns ``None`` is postponed, and does not stop the others.
         """
-        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
+        results: dict[str, T | Exception | None] = dict.fromkeys(streams)
+        waiting = iter(streams)
+
+        async def worker() -> None:
+            for stream in waiting:
+                try:
+                    results[stream] = await work(stream)
+                except Exception as error:  # noqa: BLE001 - handled below, once no other work is running
+                    results[stream] = error
+
+        # A task for each entity would cost more than the work for one whose records are read already.
+        await asyncio.gather(*(worker() for _ in streams[:_STREAMS_AT_ONCE]))
         found: dict[str, T] = {}
-        for stream, result in zip(streams, results, strict=True):
+        for stream, result in results.items():
             self.faulty.discard(stream)
             if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
                 _log.warning("retention.postponed", entity=stream, why=str(result))
-            elif isinstance(result, BaseException):
+            elif isinstance(result, Exception):
                 raise result
             elif result is not None:
                 found[stream] = result

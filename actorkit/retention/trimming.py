@@ -8,7 +8,6 @@ step.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
-from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
@@ -16,12 +15,14 @@ from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import Removal, gaps_of
+from actorkit.journal.records import Oldest, OldestQuery
+from actorkit.journal.removal import Removal, gaps_at, gaps_of
 from actorkit.persistence.key_filter import keys_window_us
 from actorkit.persistence.keys import RESENT_WINDOW_MIN_US
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
+from actorkit.persistence.stream_starts import DELETED, STATE_RECORD, STREAM_START_NAMES
+from actorkit.transactions.records import ID_PREFIX
 from actorkit.transactions.shares import transaction_id
 
 _RECORDS_AT_ONCE: Final = 100
@@ -32,7 +33,6 @@ _RECORD_BYTES: Final = 512
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
-_KEYED_MAX: Final = 100_000
 _RUNS_CACHED_MAX: Final = 10_000
 
 
@@ -42,6 +42,18 @@ class RunFacts(NamedTuple):
     began_us: int
     is_over: bool
     is_waiting: bool
+
+
+class StatesRemoval(NamedTuple):
+    """The removal of a ``StateActor``'s oldest states, and the work that remains after it."""
+
+    removal: Removal
+    has_more: bool
+    """True if further replaced states follow, which the read has not reached."""
+    is_held_up: bool
+    """True if a replaced state stays, because a retry may need it."""
+    outcomes_before: int
+    """The position before which expired outcomes are to be removed next, or 0."""
 
 
 ReadRun: TypeAlias = Callable[[Store, str], Awaitable[RunFacts | None]]
@@ -58,6 +70,7 @@ class Trimmer:
         self._read_run = read_run
         self._removing = removing
         self._keys_since_us = now_us - keys_window_us(settings)
+        self._keys_overdue_us = self._keys_since_us - keys_window_us(settings) // 10
         self._resent_since_us = now_us - RESENT_WINDOW_MIN_US
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
         self._runs: dict[str, RunFacts | None] = {}
@@ -117,57 +130,112 @@ class Trimmer:
         gaps = gaps_of(events[:cut] + free)
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
 
+    def oldest_query(self, until_us: int, max_bytes: int) -> OldestQuery:
+        """Return the query that skips the states which were replaced up to ``until_us``, and which no retry needs."""
+        return OldestQuery(STATE_RECORD, until_us, ID_PREFIX.encode(), self._keys_since_us, max_bytes)
+
+    async def read_oldest(self, stream: str, limit: int, known: Oldest | None) -> Oldest:
+        """Read the beginning of one stream, if the store lacks ``OldestRecords`` or has left the events out."""
+        events = await self._store.read_stream(stream, after=0, limit=limit)
+        keyed = [each.position for each in events if each.key is not None]
+        copies: list[Recorded] = []
+        if keyed:
+            copies = await self._removing.read_outcomes(stream, after=keyed[0], before=keyed[-1] + 2, limit=limit)
+        if known is not None:
+            return Oldest([], events, copies, known.outcomes_us, known.kept_position)
+        oldest = Oldest([], events, copies, None, None)
+        for outcome in await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=1):
+            oldest.outcomes_us = 0
+            if outcome.key is not None:
+                oldest.outcomes_us = outcome.time_us
+        return oldest
+
     async def next_states(
-        self, shard: int, epoch: int, records: Sequence[Recorded], until_us: int, keyed: set[str], *, has_more: bool
-    ) -> Removal | None:
-        """Select those of a ``StateActor``'s oldest ``records`` that were replaced up to ``until_us``.
+        self, shard: int, epoch: int, oldest: Oldest, until_us: int, *, is_partial: bool
+    ) -> StatesRemoval | None:
+        """Select those of a ``StateActor``'s oldest states that were replaced up to ``until_us``.
 
-        The work is done when the returned ``Removal`` has ``completes`` set. Return ``None`` if all are still needed.
-
-        Expired outcomes go too, unless the entity is in ``keyed``. It is added there if its oldest outcomes are all
-        needed, so that an entity with a key on each command does not have them read again with each new state.
+        ``is_partial`` says that the read has stopped before the last such state. Return ``None`` if all must stay.
         """
-        replaced: list[Recorded] = []
-        for record, following in pairwise(records):
+        copies = {each.position - 1: (each.key, each.outcome) for each in oldest.copies}
+        places = list(oldest.skipped)
+        kept = oldest.events[0]
+        is_held_up = False
+        for following in oldest.events[1:]:
             if following.time_us > until_us or following.type not in STREAM_START_NAMES:
                 break
-            replaced.append(record)
-        cut = await self._count_needless_states(replaced)
-        kept = records[cut]
-        if cut:
+            # A state stays while it is the only record of a needed key. See ``Append.outcome_record``.
+            is_copied = kept.key is not None and copies.get(kept.position) == (kept.key, kept.outcome)
+            if not is_copied and not await self._is_free(kept):
+                is_held_up = True
+                break
+            places.append((kept.position, kept.epoch))
+            kept = following
+        if places:
             # Only the earlier records can still help with a damaged state.
             check_sound(kept)
-        outcomes: list[Recorded] = []
-        if kept.stream not in keyed:
-            outcomes = await self._removing.read_outcomes(
-                kept.stream, after=0, before=kept.position, limit=_RECORDS_AT_ONCE
-            )
-        free = [each for each in outcomes if self._is_past_retries(each) and not await self._is_needed(each)]
-        if outcomes and not free and len(keyed) < _KEYED_MAX:
-            keyed.add(kept.stream)
-        is_held_up = cut < len(replaced) or (has_more and cut == len(records) - 1) or kept.stream in keyed
-        completes = not is_held_up and len(free) == len(outcomes) < _RECORDS_AT_ONCE
-        if not (cut or free or completes):
-            return None
-        gaps = gaps_of([*records[:cut], *free])
-        return Removal(shard, epoch, kept.stream, kept.position, gaps, kept.sequence - 1, completes)
 
-    async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
+        has_more = is_partial and kept is oldest.events[-1]
+        completes = not has_more and not is_held_up and oldest.outcomes_us is None
+        outcomes_before = 0
+        if not has_more and self._are_outcomes_due(oldest, kept):
+            outcomes_before = min(kept.position, oldest.kept_position or kept.position)
+        if not (places or completes or outcomes_before):
+            return None
+        gaps = gaps_at(shard, places)
+        removal = Removal(shard, epoch, kept.stream, kept.position, gaps, kept.sequence - 1, completes)
+        return StatesRemoval(removal, has_more, is_held_up, outcomes_before)
+
+    def _are_outcomes_due(self, oldest: Oldest, kept: Recorded) -> bool:
+        """Return True if it is time to read the outcomes before the state ``kept``.
+
+        PostgreSQL sorts all of an entity's outcomes for that read. So while an entity changes, its keys stay for up to
+        a tenth of the window longer, and one read finds many of them.
+        """
+        if oldest.outcomes_us is None:
+            return False
+        return oldest.outcomes_us <= max(self._keys_overdue_us, 0) or kept.time_us <= self._keys_since_us
+
+    async def next_outcomes(self, states: StatesRemoval, limit: int) -> tuple[Removal, bool] | None:
+        """Select the expired ones among a ``StateActor``'s oldest outcomes, after its ``states`` have been removed.
+
+        Also return whether more may follow. Return ``None`` if all are still needed.
+        """
+        removal = states.removal
+        before = states.outcomes_before
+        outcomes = await self._removing.read_outcomes(removal.stream, after=0, before=before, limit=limit)
+        free = [each for each in outcomes if await self._is_free(each)]
+        has_all = before == removal.origin_position and len(free) == len(outcomes) < limit
+        completes = has_all and not states.is_held_up
+        if not (free or completes):
+            return None
+        return removal._replace(gaps=gaps_of(free), completes=completes), len(outcomes) == limit
+
+    async def next_leftovers(
+        self, shard: int, epoch: int, stream: str, limit: int, *, is_deleted: bool
+    ) -> tuple[Removal, bool] | None:
         """Select the next expired command outcomes to remove, for an entity that is deleted or has no events.
 
-        An entity without events is removed together with its last outcomes. The oldest outcomes go first, because an
-        activation needs the newest one: it shows that the archive may hold more idempotency keys.
+        Also return whether more may follow. An entity without events is removed together with its last outcomes. The
+        oldest outcomes go first, because an activation needs the newest one: it shows that the archive may hold more
+        idempotency keys.
         """
-        outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
+        outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=limit + 1)
         free: list[Recorded] = []
-        for record in outcomes[:_RECORDS_AT_ONCE]:
+        for record in outcomes[:limit]:
             if not await self._has_expired(record):
                 break
             free.append(record)
         if not free:
             return None
+        has_more = len(free) == limit < len(outcomes)
         whole = len(free) == len(outcomes) and not is_deleted
-        return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
+        if whole and len(free) > _RECORDS_AT_ONCE:
+            # The store compares each record of a whole stream with each gap, so the last one goes alone.
+            free.pop()
+            has_more = True
+            whole = False
+        return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole), has_more
 
     async def expired_shares(self, stream: str, after: int, expiring: Container[str]) -> AsyncGenerator[list[Recorded]]:
         """Yield the expired records without events that transactions have left after a position, in batches.
@@ -203,30 +271,15 @@ class Trimmer:
         run = _run_of(record)
         return not run or await self._run(run, record.time_us) is None
 
-    def _is_past_retries(self, record: Recorded) -> bool:
-        """Return False if a state has a key within the window. A user's key may look like that of a step."""
-        return (record.key is None or record.time_us < self._keys_since_us) and self._is_past_resending(record)
+    async def _is_free(self, record: Recorded) -> bool:
+        """Return True if no retry can look for a record of a ``StateActor``. A user's key may look like a step's."""
+        if record.key is not None and record.time_us >= self._keys_since_us:
+            return False
+        return self._is_past_resending(record) and not await self._is_needed(record)
 
     def _is_past_resending(self, record: Recorded) -> bool:
         """Return False if a resent hop may still look for this record of a transaction, however short the window is."""
         return record.time_us < self._resent_since_us or not transaction_id(record)
-
-    async def _count_needless_states(self, states: Sequence[Recorded]) -> int:
-        """Count the states before the first that is the only record of a needed key. See ``Append.outcome_record``."""
-        keyed = [each for each in states if each.key is not None]
-        copies: dict[int, Recorded] = {}
-        if keyed:
-            outcomes = await self._removing.read_outcomes(
-                keyed[0].stream, after=keyed[0].position, before=keyed[-1].position + 2, limit=len(states)
-            )
-            copies = {each.position - 1: each for each in outcomes}
-        for count, state in enumerate(states):
-            copy = copies.get(state.position)
-            if copy is not None and (copy.key, copy.outcome) == (state.key, state.outcome):
-                continue
-            if not self._is_past_retries(state) or await self._is_needed(state):
-                return count
-        return len(states)
 
     async def _count_needless(self, events: Sequence[Recorded]) -> int:
         for count, event in enumerate(events):

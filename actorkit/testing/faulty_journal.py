@@ -67,6 +67,7 @@ _REPORTED_AS: Final = {
     "recent.read_events": "read_events",
     "bulk.find_keys": "find_key",
     "bulk.skim_events": "read_stream",
+    "oldest.read_oldest": "read_stream",
     "scan.scan_streams": "streams",
     "members.list_members": "announce",
 }

@@ -256,6 +256,7 @@ def server(engine, request, monkeypatch):
     """PostgreSQL, or ``None``. Only the test sweeps, and in small pieces."""
     monkeypatch.setattr(retention, "_FIRST_SWEEP_MAX_S", 3600.0)
     monkeypatch.setattr(trimming, "_RECORDS_AT_ONCE", 4)
+    monkeypatch.setattr("actorkit.retention.sweeper._OUTCOMES_AT_ONCE", 4 * 32)
     return request.getfixturevalue("postgres") if engine == "postgresql" else None
 
 

@@ -1,7 +1,7 @@
 import pytest
 
 from actorkit.retention import latest_states
-from tests.retention.conftest import database  # noqa: F401
+from tests.retention.conftest import database, journal  # noqa: F401
 from tests.support.selection import folder_marks
 
 pytest_itemcollected = folder_marks(pytest.mark.core)

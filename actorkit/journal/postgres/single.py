@@ -28,6 +28,7 @@ from actorkit.journal.postgres.leases import PostgresLeases
 from actorkit.journal.postgres.links import build_index
 from actorkit.journal.postgres.log import PostgresLog
 from actorkit.journal.postgres.members import PostgresMembers
+from actorkit.journal.postgres.oldest import PostgresOldest
 from actorkit.journal.postgres.outbox import PostgresOutbox
 from actorkit.journal.postgres.promises import PostgresPromises
 from actorkit.journal.postgres.removal import PostgresRemovals
@@ -133,6 +134,7 @@ class SingleStore(ComposedStore):
             server_clock=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
+            oldest=PostgresOldest(general),
             removed_ids=PostgresRemovedIds(general),
             promises=PostgresPromises(database.leases),
             gap_tables=gap_tables,

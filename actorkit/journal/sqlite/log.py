@@ -101,14 +101,16 @@ size of the payloads, in bytes. A short stream comes with its idempotency keys.
 """
 
 _IS_SMALL = "length(payload) + length(metadata) + coalesce(length(outcome), 0) <= 4096"
+RECORDS = f"""json_group_array(log >> {POSITION_BITS}), json_group_array(log & {POSITION_MASK}), json_group_array(name),
+    json_group_array(coalesce(sequence, 0)), json_group_array(type), json_group_array(version),
+    json_group_array(time_us), json_group_array(epoch), json_group_array(key), json_group_array(outcome IS NULL),
+    json_group_array(crc),
+    group_concat(printf('%ds%ds%ds', length(payload), length(metadata), length(outcome)), ''),
+    CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)"""
+"""The columns of one row that holds many records. ``records_of`` decodes it."""
 _READ_LOGS = f"""
     WITH wanted(n, first, last) AS (VALUES {{wanted}})
-    SELECT json_group_array(log >> {POSITION_BITS}), json_group_array(log & {POSITION_MASK}), json_group_array(name),
-        json_group_array(coalesce(sequence, 0)), json_group_array(type), json_group_array(version),
-        json_group_array(time_us), json_group_array(epoch), json_group_array(key), json_group_array(outcome IS NULL),
-        json_group_array(crc),
-        group_concat(printf('%ds%ds%ds', length(payload), length(metadata), length(outcome)), ''),
-        CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
+    SELECT {RECORDS}
     FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
     WHERE {_IS_SMALL}"""  # noqa: S608 - our own constants
 """Reads ranges of the shards' logs into one result row. It returns only records of at most 4 KiB each, because larger
@@ -212,7 +214,7 @@ class SqliteLog:
         keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
         records: list[Recorded] = []
         for _, statement, parameters in look_up(_READ_LOGS, keys):
-            records += _records_of((await self._read_records(statement, tuple(parameters)))[0])
+            records += records_of((await self._read_records(statement, tuple(parameters)))[0])
         if len(records) < sum(max(last - first, 0) for first, last in keys):
             # The missing records are large, archived, removed, or not stored yet.
             for _, statement, parameters in look_up(_READ_LARGE, keys):
@@ -312,8 +314,8 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     return checked_page(stream, EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head), checksums)
 
 
-def _records_of(row: Sequence[Any]) -> list[Recorded]:
-    """Decode the result of ``_READ_LOGS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
+def records_of(row: Sequence[Any]) -> list[Recorded]:
+    """Decode the columns ``RECORDS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
     *heads, times, epochs, keys, missing, checksums = map(msgspec.json.decode, row[:-2])
     try:
         parts = struct.Struct(f"<{row[-2] or ''}").unpack(row[-1] or b"")

@@ -29,6 +29,7 @@ from actorkit.journal.sqlite.leases import SqliteLeases
 from actorkit.journal.sqlite.log import SqliteLog
 from actorkit.journal.sqlite.members import SqliteMembers
 from actorkit.journal.sqlite.migrations import Progress
+from actorkit.journal.sqlite.oldest import SqliteOldest
 from actorkit.journal.sqlite.outbox import SqliteOutbox
 from actorkit.journal.sqlite.process import AppendHelper
 from actorkit.journal.sqlite.promises import SqlitePromises
@@ -117,6 +118,7 @@ class SqliteJournal(ComposedStore):
             fences=members,
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
+            oldest=SqliteOldest(database),
             removed_ids=SqliteRemovedIds(database),
             promises=SqlitePromises(database),
             gap_tables=gap_tables,

@@ -23,7 +23,7 @@ from actorkit.journal.protocols import (
     StreamOrigin,
 )
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import DELETED_TYPE
+from actorkit.journal.records import DELETED_TYPE, Oldest, OldestQuery
 from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 
@@ -205,6 +205,29 @@ class RemovalSpec(StoreSpec):
         )
         assert len(await _events(store)) == 3
         assert await removing.read_gaps({0: (0, 9)}) == []
+
+    @pytest.mark.asyncio
+    async def test_the_beginnings_of_streams_skip_plain_events(self, store: Store) -> None:
+        part = parts_of(store).oldest
+        if part is None:
+            return
+        keyed = some_append(2, key="old", outcome=b"done")
+        later = msgspec.structs.replace(outcome_of(3, b"no", key="new"), time_us=keyed.time_us + 10)
+        await store.append([some_append(0), some_append(1), keyed, later, some_append(0, stream=B)])
+        one, two, three = await _events(store)
+        outcome = await store.find_key(A, "new", since_us=0)
+        assert outcome is not None
+        query = OldestQuery(one.type, until_us=INT64_MAX, mark=b"no such mark", keys_since_us=0, max_bytes=999)
+
+        found = await part.read_oldest({A: 9, B: 9, "pool/unknown": 9}, query)
+        assert found.pop(A) == Oldest([(one.position, 1)], [two, three], [outcome], three.time_us, None)
+        assert found == {B: Oldest([], await _events(store, B), [], None, None)}
+        found = await part.read_oldest({A: 2}, query._replace(keys_since_us=outcome.time_us))
+        assert found == {A: Oldest([(one.position, 1)], [two], [], three.time_us, outcome.position)}
+        for strict in (query._replace(type="other"), query._replace(until_us=-1), query._replace(mark=one.metadata)):
+            assert await part.read_oldest({A: 2}, strict) == {A: Oldest([], [one, two], [], three.time_us, None)}
+        found = await part.read_oldest({A: 9}, query._replace(max_bytes=len(two.payload)))
+        assert found == {A: Oldest([], [], [], three.time_us, None)}
 
     @pytest.mark.asyncio
     async def test_gaps_of_different_epochs_stay_apart(self, store: Store) -> None:

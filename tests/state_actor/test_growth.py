@@ -1,0 +1,199 @@
+"""The removal of a state costs the same, however many entities and kept keys there are. The tests count, not time."""
+
+import asyncio
+import json
+import sqlite3
+from collections import Counter as Counts
+from contextlib import closing
+
+import pytest
+
+from actorkit import ActorSystem
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.postgres.oldest import _READ_OLDEST as POSTGRES_READ
+from actorkit.journal.records import OldestQuery
+from actorkit.journal.sqlite import removal as sqlite_removal
+from actorkit.journal.sqlite.oldest import _READ_OLDEST as SQLITE_READ
+from actorkit.journal.sqlite.statements import look_up
+from actorkit.persistence.stream_starts import STATE_RECORD
+from actorkit.retention.latest_states import StateSweeper
+from actorkit.testing.forwarding import ForwardingStore
+from tests.retention.kit import faults_of
+from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
+
+pytestmark = pytest.mark.thorough
+
+READS = "read_stream", "recent.read_stream", "read_outcomes", "oldest.read_oldest"
+
+
+class Counting(ForwardingStore):
+    """Counts the calls of each operation, and the outcomes that were read."""
+
+    def __init__(self, inner):
+        super().__init__(inner)
+        self.counts = Counts()
+
+    async def _forward(self, method, /, *args, **options):
+        found = await super()._forward(method, *args, **options)
+        self.counts[method] += 1
+        if method == "read_outcomes":
+            self.counts["outcomes"] += len(found)
+        return found
+
+
+@pytest.fixture
+def sweeps_on_demand(monkeypatch, no_delay):
+    monkeypatch.setattr(StateSweeper, "_first_s", 1e6)
+
+
+async def add(system, ids, keys):
+    counters = [system.get(Counter, str(id)) for id in range(ids)]
+    for key in keys:
+        await asyncio.gather(*(each.add.options(idempotency_key=str(key), deadline_s=60)(1) for each in counters))
+
+
+async def sweep_states(system):
+    for sweeper in system.retention._sweepers:
+        if isinstance(sweeper, StateSweeper):
+            await sweeper.sweep()
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_a_sweep_of_many_entities_with_keys_takes_one_read_and_one_commit(journal):
+    store = Counting(journal)
+    async with ActorSystem(store, shards=4, operations="") as system:
+        await add(system, 600, "a")
+        await sweep_states(system)
+        await add(system, 600, "bc")
+        store.counts.clear()
+        await sweep_states(system)
+        assert system.counters.records_removed == 1200
+        assert sum(store.counts[name] for name in READS) == 1
+        assert store.counts["remove_records"] == 1
+        assert await versions(store, "599") == [3]
+        assert await faults_of(store) == []
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_the_states_of_transactions_go_without_a_read_of_the_kept_outcomes(journal):
+    store = Counting(journal)
+    async with ActorSystem(store, shards=4, operations="") as system:
+        for key in "abcde":
+            await system.atomically(*(system.get(Counter, id).add(1) for id in "xy"), idempotency_key=key)
+        await asyncio.gather(*(system.get(Counter, id).add(1) for id in "xy"))
+        await sweep_states(system)
+        assert store.counts["read_outcomes"] == 0
+        assert await versions(store, "x") == [6]
+        assert await versions(store, "y") == [6]
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_a_large_state_among_small_ones_is_read_alone(journal):
+    store = Counting(journal)
+    async with ActorSystem(store, shards=4, operations="") as system:
+        await add(system, 50, "a")
+        await sweep_states(system)
+        await add(system, 50, "b")
+        await system.get(Counter, "7").note("n" * 200_000)
+        store.counts.clear()
+        await sweep_states(system)
+        assert store.counts["read_stream"] == 1
+        assert system.counters.records_removed == 51
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_sqlite_runs_few_statements_for_many_removals(tmp_path, monkeypatch):
+    remove_all = sqlite_removal._remove_all
+    statements = []
+
+    def traced(db, removals):
+        db.set_trace_callback(statements.append)
+        try:
+            return remove_all(db, removals)
+        finally:
+            db.set_trace_callback(None)
+
+    async with ActorSystem(f"sqlite:///{tmp_path}/journal.db", operations="") as system:
+        await add(system, 500, "a")
+        await sweep_states(system)
+        await add(system, 500, "b")
+        monkeypatch.setattr(sqlite_removal, "_remove_all", traced)
+        await sweep_states(system)
+        assert system.counters.records_removed == 500
+    # A trigger reports its statement again for each row.
+    assert 0 < len(set(statements)) < 15
+
+
+async def sqlite_steps(database, query):
+    """The instructions that SQLite executes for the read."""
+    steps = []
+    ((_, statement, parameters),) = look_up(SQLITE_READ, [("state.counter/0", 2)])
+    with closing(sqlite3.connect(database.place)) as db:
+        db.set_progress_handler(lambda: steps.append(1), 1)
+        db.execute(statement, (*parameters, *query)).fetchall()
+    return len(steps)
+
+
+async def postgres_rows(system, query):
+    """The rows that the steps of PostgreSQL's plan return or drop."""
+    read = system.store.own_parts.oldest._read
+    explain = f"EXPLAIN (ANALYZE, FORMAT JSON) {POSTGRES_READ}"
+    ((text,),) = await read(explain, [b"state.counter/0"], [2], query.type.encode(), *query[1:])
+    plans = [json.loads(text)[0]["Plan"]]
+    for plan in plans:
+        plans += plan.get("Plans", ())
+    return sum((plan["Actual Rows"] + plan.get("Rows Removed by Filter", 0)) * plan["Actual Loops"] for plan in plans)
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_the_read_does_not_pass_kept_keys_or_other_entities(database):
+    costs = []
+    async with ActorSystem(database.url, shards=1, operations="") as system:
+        for ids, keys in ((3, range(5)), (30, range(5, 50))):
+            await add(system, ids, keys)
+            await sweep_states(system)
+            await system.get(Counter, "0").add(1)
+            oldest_key = await system.store.find_key("state.counter/0", "0", since_us=0)
+            query = OldestQuery(STATE_RECORD, 1 << 60, b"tx:", oldest_key.time_us + 1, 1000)
+            if database.engine == "SQLite":
+                costs.append(await sqlite_steps(database, query))
+            else:
+                costs.append(await postgres_rows(system, query))
+    assert 0 < costs[1] <= costs[0]
+
+
+@pytest.mark.parametrize("keys_at_once", [1, 150])
+async def test_an_expired_key_is_read_once_and_in_few_reads(actor_system, keys_at_once):
+    store = Counting(MemoryJournal())
+    system = await actor_system(Counter, journal=store, settings=HOUR_OF_KEYS, shards=1)
+    add_one = system.get(Counter, "a").add
+    for step in range(60):
+        await asyncio.gather(*(add_one.options(idempotency_key=f"{step}-{n}")(1) for n in range(keys_at_once)))
+        await asyncio.sleep(100)
+    expired = 60 * keys_at_once - await store.count_keys("state.counter/a", since_us=0)
+    assert expired >= 19 * keys_at_once
+    # The sweep for leftovers reads one page.
+    assert store.counts["outcomes"] <= expired + 101
+    assert store.counts["read_outcomes"] <= 20
+
+
+async def test_a_store_without_the_bulk_read_removes_the_same_records(actor_system):
+    class Overriding(MemoryJournal):
+        async def read_stream(self, stream, *, after, limit):
+            return await super().read_stream(stream, after=after, limit=limit)
+
+    system = await actor_system(Counter, journal=Overriding(), settings=HOUR_OF_KEYS)
+    await add(system, 40, "abc")
+    await system.atomically(*(system.get(Counter, id).add(1) for id in "01"), idempotency_key="k")
+    await system.get(Counter, "0").add(1)
+    await asyncio.sleep(600)
+    assert await versions(system.store, "0") == [5]
+    assert await system.store.count_keys("state.counter/0", since_us=0) == 4
+    await asyncio.sleep(3600)
+    assert await system.store.count_keys("state.counter/0", since_us=0) == 0
+    assert await faults_of(system.store) == []
