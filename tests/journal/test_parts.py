@@ -28,8 +28,8 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.thorough
 
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
-MEMORY = REQUIRED | {"scan", "bulk", "key_pages", "removals", "removed_ids", "promises", "run_attributes", "fences"}
-MEMORY |= {"oldest"}
+READS = {"scan", "bulk", "key_pages", "oldest"}
+MEMORY = REQUIRED | READS | {"removals", "removed_ids", "promises", "run_attributes", "fences"}
 DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion", "token_salt"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]
 METHODS = [name for name in FLAT if inspect.isfunction(getattr(Store, name))]

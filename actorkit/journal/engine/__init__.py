@@ -2,6 +2,7 @@
 
 - ``checks``: the limits on appends. ``remembered``: an appender's cache between batches.
 - ``positions``, ``packed_gaps``, ``run_attributes``: how log positions, gaps and the attributes of runs are stored.
+- ``oldest``: the result of the read before a removal of replaced states.
 - ``member_files``, ``sealed_files``: the lock files that show which members on this host have died.
 - ``features``: the marks that keep earlier releases away from data that they would misread.
 """
