@@ -9,7 +9,10 @@ _PARAMETER: Final = re.compile(r"(?:password|pwd)\s*=", re.IGNORECASE)
 _SCHEME: Final = re.compile(r"""[\s"']*(?:\w+[= ]["']?)?[\w+:]*?:/+""")
 _PORTS: Final = re.compile(r"(?:(?:\[[^\]]*\]|[^:,]*)(?::\d*)?(?:,|$))*")
 _URL: Final = re.compile(r"""[\s"']*[A-Za-z][\w+]*(?::[\w+]+)?:/+""")
-_PAIRS: Final = re.compile(r"""[\s"']*(?:host|hostaddr|port|dbname|user|service|password|sslmode)\s*=""")
+_PAIRS: Final = re.compile(
+    r"""[\s"']*(?:host|hostaddr|port|dbname|user|service|password|passfile|schema|options|read_only|channel_binding"""
+    r"|\w*application_name|connect_timeout|target_session_attrs|client_encoding|(?:ssl|gss|krb|keepalives)\w*)\s*="
+)
 _RECORD: Final = re.compile(r"""["']\s*:""")
 _PLAIN: Final = re.compile(r"[\w .,/~*+:\[\]-]{0,255}")
 _HIDDEN: Final = "***"

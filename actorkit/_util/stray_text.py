@@ -9,6 +9,8 @@ from typing import Final
 _EDGES: Final = re.compile(r"\A[\s\ufeff\u200b]+|[\s\ufeff\u200b]+\Z")
 _PLACEHOLDER: Final = re.compile(r"\$\{[^{}]+\}|\$\(\w+\)|\{\{[^{}]+\}\}|(?<![A-Za-z0-9])\$[A-Z][A-Z0-9_]+\b")
 _REST_OF_LINE: Final = re.compile(r"""\s#|["']\Z|\\[nr]\Z""")
+_NUMBERED_FILE: Final = re.compile(r"[^.#]* #\w[^.#]*\.\w+")
+"""A name such as ``report #1.db``. A comment would follow the extension."""
 
 
 def tidied(text: str) -> str:
@@ -43,6 +45,6 @@ def stray_text_in(name: str) -> str | None:
     """Describe the part of a name that is hardly meant as a part of it, without quoting the name."""
     if has_placeholder(name):
         return "a placeholder such as ${NAME}, which actorkit does not expand"
-    if _REST_OF_LINE.search(name):
+    if _REST_OF_LINE.search(name) and not _NUMBERED_FILE.fullmatch(name):
         return "a comment, a quote or an escaped line break at its end"
     return None

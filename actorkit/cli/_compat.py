@@ -15,6 +15,7 @@ import msgspec
 from click.core import ParameterSource
 
 from actorkit._util.deprecation import deprecation_message
+from actorkit.cli.config_file import why_unreadable
 from actorkit.cli.opened import print_shards, print_table, table_of
 from actorkit.operations.members import Shards
 
@@ -134,7 +135,8 @@ def _authorization(file: Path | None) -> dict[str, str]:
         with file.open(encoding="utf-8-sig") as opened:
             lines = [line.strip() for line in opened.read(_TOKEN_FILE_MAX_BYTES).splitlines()]
     except (OSError, ValueError) as error:
-        raise click.BadParameter(f"Cannot read {file}: {error}", param_hint="--token-file") from error
+        # The name may be the token itself, and the text of an OSError repeats it.
+        raise click.BadParameter(f"Cannot read it: {why_unreadable(error)}.", param_hint="--token-file") from None
     token = next((line for line in lines if line and not line.startswith("#")), "")
     if not token or not token.isprintable():
         raise click.BadParameter(

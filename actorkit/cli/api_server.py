@@ -33,7 +33,10 @@ class ApiServer:
     """Builds the API and binds its address early, so that a mistake ends the command before the node joins."""
 
     def __init__(self, named: Callable[..., object], system: ActorSystem, options: HostOptions = _NO_OPTIONS) -> None:
-        self._server = _server_of(_application_of(named, system), system, options)
+        app = _application_of(named, system)
+        self._server = _server_of(app, system, options)
+        self.unused = _unused_options(app, options)
+        """The given options that do not apply to this kind of application, each with the reason."""
 
     def bind(self, address: str) -> str:
         """Take the port, and return the address with its number. Connections are refused until ``start``."""
@@ -101,25 +104,30 @@ def _server_of(app: object, system: ActorSystem, options: HostOptions) -> Server
     if isinstance(app, Api):
         if app.system is not system:
             raise click.ClickException(f"{_FORM} This is no Api of the system that the node passes to that function.")
-        unused = options.first_given()
-        if unused is not None:
-            raise click.ClickException(
-                f"--{unused.replace('_', '-')} applies to an aiohttp or ASGI application, but --api names an Api. "
-                "Remove the option. An Api takes its limits from Api(..., settings=ApiSettings(...))."
-            )
         return _ApiAlone(app)
     if isinstance(app, web.Application):
-        if options.root_path is not None:
-            raise click.ClickException(
-                "--root-path applies to an ASGI application, but --api names an aiohttp one. Remove the option, let "
-                "the proxy keep the prefix, and use app.add_subapp(prefix, ...)."
-            )
         return AiohttpServer(app, Host(system, options))
     if _takes(app, 3) and not isinstance(app, type):
         return _asgi_server(app, Host(system, options))
     if _takes(app, 2):
         raise click.ClickException(f"{_FORM} A WSGI application, such as Flask's, needs a server of its own.")
     raise click.ClickException(f"{_FORM} It has led to an object of the type {type(app).__name__}.")
+
+
+def _unused_options(app: object, options: HostOptions) -> dict[str, str]:
+    if isinstance(app, Api):
+        why = (
+            "applies to an aiohttp or ASGI application, but --api names an Api. Remove the option. An Api takes its "
+            "limits from Api(..., settings=ApiSettings(...))."
+        )
+        return dict.fromkeys(options.given(), why)
+    if isinstance(app, web.Application) and options.root_path is not None:
+        why = (
+            "applies to an ASGI application, but --api names an aiohttp one. Remove the option, let the proxy keep "
+            "the prefix, and use app.add_subapp(prefix, ...)."
+        )
+        return {"root_path": why}
+    return {}
 
 
 def _asgi_server(app: Any, host: Host) -> Server:

@@ -23,7 +23,17 @@ from actorkit import logs
 from actorkit._postgres.address import parse_address
 from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.stray_text import as_meant, stray_text_in, tidied
-from actorkit.cli.config_file import UNDECODED, ConfigError, Given, Key, Layer, read_entries, read_text, why_unreadable
+from actorkit.cli.config_file import (
+    FILE_MAX_BYTES,
+    UNDECODED,
+    ConfigError,
+    Given,
+    Key,
+    Layer,
+    read_entries,
+    read_text,
+    why_unreadable,
+)
 from actorkit.cli.config_options import URL_KEYS
 from actorkit.cli.config_values import Setting, changed, settings_in
 from actorkit.config import SystemSettings
@@ -297,12 +307,12 @@ def current_password(source: PasswordSource) -> str:
     return password
 
 
-def load(file: str | None) -> Config:
+def load(file: str | None, max_bytes: int = FILE_MAX_BYTES) -> Config:
     """Read the file, if there is one."""
     file = as_meant(file or "")
     if not file:
         return Config({})
-    return Config(read_entries(Path(file)))
+    return Config(read_entries(Path(file), max_bytes))
 
 
 def use(context: click.Context, config: Config) -> None:

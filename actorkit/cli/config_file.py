@@ -24,7 +24,7 @@ Key: TypeAlias = tuple[str, ...]
 
 UNDECODED: Final = "\ufffd"
 
-_FILE_MAX_BYTES: Final = 64 << 10
+FILE_MAX_BYTES: Final = 64 << 10
 _MARKS: Final = (
     # The mark of UTF-32 begins with that of UTF-16, so it comes first.
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
@@ -58,15 +58,15 @@ class Given:
     layer: Layer = Layer.FILE
 
 
-def read_text(file: Path) -> str:
+def read_text(file: Path, max_bytes: int = FILE_MAX_BYTES) -> str:
     """Read a small text file in any Unicode encoding, with any line ends. Raise ``OSError`` or ``ValueError``.
 
     Bytes of another encoding become ``UNDECODED``. They do no harm in a comment, so the caller decides.
     """
     with file.open("rb") as opened:
-        data = opened.read(_FILE_MAX_BYTES + 1)
-    if len(data) > _FILE_MAX_BYTES:
-        raise ValueError(f"it is larger than {_FILE_MAX_BYTES >> 10} KiB")
+        data = opened.read(max_bytes + 1)
+    if len(data) > max_bytes:
+        raise ValueError(f"it is larger than {max_bytes >> 10} KiB")
     text = data.decode(_encoding(data), errors="replace")
     # Old Windows tools end a file with Ctrl-Z.
     return re.sub(r"\r+\n|\r", "\n", text).lstrip("\ufeff").removesuffix("\x1a")
@@ -91,10 +91,10 @@ def why_unreadable(error: OSError | ValueError) -> str:
     return str(error)
 
 
-def read_entries(file: Path) -> dict[Key, Given]:
+def read_entries(file: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[Key, Given]:
     """Return the values of a TOML file. In keys, a hyphen counts as an underscore."""
     try:
-        text = read_text(file)
+        text = read_text(file, max_bytes)
     except (OSError, ValueError) as error:
         why = why_unreadable(error)
         name = "of --config or ACTORKIT_CONFIG"

@@ -10,11 +10,28 @@ from typing import Any, Final, TypeVar, cast
 import click
 
 from actorkit._util.stray_text import as_meant, tidied
+from actorkit.cli.config_file import ConfigError, Given
+from actorkit.cli.config_values import Setting
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 URL_KEYS: Final = ("journal", "database")
 """These values are not tidied, because a file may exist under the name as it is written. See ``meant_file``."""
+
+
+class ByteLimit(click.IntRange):
+    """A limit in bytes, which is written like that of a setting, such as ``64 MiB``."""
+
+    setting: Final = Setting("max_bytes", int, is_optional=False, default=None)
+
+    def __init__(self) -> None:
+        super().__init__(self.setting.minimum)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return self.setting.convert(Given(value, "It"))
+        except ConfigError as error:
+            self.fail(error.message, param, ctx)
 
 
 def variables_of(option: click.Parameter) -> list[str]:
@@ -39,6 +56,8 @@ def expected_of(option: click.Parameter) -> str:
         return f"one of {', '.join(cast('Any', kind).choices)}"
     if isinstance(kind, click.Path):
         return "the path of a readable file"
+    if isinstance(kind, ByteLimit):
+        return kind.setting.expected
     if isinstance(kind, click.IntRange | click.FloatRange):
         lowest = f"from {kind.min}"
         if kind.min_open:

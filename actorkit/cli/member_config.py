@@ -19,7 +19,7 @@ from click.core import ParameterSource
 from actorkit._util.redaction import redact, shown
 from actorkit._util.stray_text import tidied
 from actorkit.cli.config import Config, config_option, current_config, doubt, load, use, variable_of
-from actorkit.cli.config_file import ConfigError, Given, Key, Layer
+from actorkit.cli.config_file import FILE_MAX_BYTES, ConfigError, Given, Key, Layer
 from actorkit.cli.config_options import URL_KEYS, expected_of, is_list, set_variable_of, variables_of
 from actorkit.cli.config_values import settings_in
 from actorkit.config import SystemSettings
@@ -28,6 +28,7 @@ from actorkit.journal.settings import PostgresSettings, SqliteSettings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_LENIENT_MAX_BYTES: Final = 16 << 20
 _COMMANDS: Final = ("node", "worker")
 """The tables whose keys apply to one command only."""
 _OTHER_VARIABLES: Final = frozenset(
@@ -59,7 +60,11 @@ class MemberCommand(click.Command):
         self.known = {**_options_of(shares_file_with or self), **_options_of(self)}
         """The options that may stand in the file, by key."""
         self.is_lenient = is_lenient
-        """Whether a number in the file may stand for text, as in ``name = 1``."""
+        """Whether the command also takes what the demo's own reader of 0.5.0 took.
+
+        A number in the file may stand for text, as in ``name = 1``, the file may be larger, and an empty
+        ``ACTORKIT_OPERATIONS`` counts as unset.
+        """
 
     def get_help(self, ctx: click.Context) -> str:
         ctx.default_map = None  # After --config, the help would show the file's values as the defaults.
@@ -90,14 +95,21 @@ def _is_typed(context: click.Context, option: click.Parameter) -> bool:
     return context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
 
 
+def may_turn_operations_off() -> bool:
+    """Return whether ``ACTORKIT_OPERATIONS`` counts even if it is empty. Any other empty variable counts as unset."""
+    context = click.get_current_context(silent=True)
+    if context is not None and isinstance(context.command, MemberCommand) and context.command.is_lenient:
+        return False
+    return "ACTORKIT_OPERATIONS" in os.environ
+
+
 def _place(context: click.Context, option: click.Parameter) -> str:
     """Return where an option has its value from: a variable, a line of the file, or else the command line."""
     if not _is_typed(context, option):
         variable = set_variable_of(option)
         if variable is not None:
             return variable
-        # An empty address turns the operations port off. Any other empty variable counts as unset.
-        if option.name == "operations" and "ACTORKIT_OPERATIONS" in os.environ:
+        if option.name == "operations" and may_turn_operations_off():
             return "ACTORKIT_OPERATIONS"
         entry = current_config().entries.get((str(option.name),))
         if entry is not None:
@@ -149,13 +161,16 @@ def member_config_option(command: F) -> F:
 def _read(context: click.Context, _: click.Parameter, file: str | None) -> None:
     command = context.command
     assert isinstance(command, MemberCommand)
-    config = Config(_entries_for(command, load(file).entries))
+    max_bytes = FILE_MAX_BYTES
+    if command.is_lenient:
+        max_bytes = _LENIENT_MAX_BYTES
+    config = Config(_entries_for(command, load(file, max_bytes).entries))
     use(context, config)
     defaults: dict[str, object] = {}
     for name, option in _options_of(command).items():
         if (name,) in config.entries:
             defaults[name] = _as_typed(option, config.entries[name,], is_lenient=command.is_lenient)
-    if "ACTORKIT_OPERATIONS" in os.environ:
+    if may_turn_operations_off():
         defaults.pop("operations", None)  # click would take the file's value in place of an empty variable.
     context.default_map = defaults
 
@@ -285,12 +300,15 @@ def unknown_variables() -> dict[str, str | None]:
     return unknown
 
 
-def checked_settings(config: Config) -> dict[Key, Given]:
+def checked_settings(config: Config, system: SystemSettings | None = None) -> dict[Key, Given]:
     """Check every setting, also those of an engine that is not in use. Return those that the user has set."""
     in_file = any(key[0] == "projection" for key in config.entries)
     in_environment = any(name.startswith("ACTORKIT_PROJECTION__") for name in config.environment)
     given: dict[Key, Given] = {}
-    for within, defaults in setting_groups(with_projection=in_file or in_environment):
+    groups = dict(setting_groups(with_projection=in_file or in_environment))
+    if system is not None:
+        groups[()] = system
+    for within, defaults in groups.items():
         config.settings(defaults, *within)
         given |= config.given_settings(defaults, within)
     return given

@@ -18,9 +18,9 @@ from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
 from actorkit.cli.api_server import ApiServer
-from actorkit.cli.config import current_config
+from actorkit.cli.config import current_config, doubt
 from actorkit.cli.config_file import ConfigError
-from actorkit.cli.config_options import env_option
+from actorkit.cli.config_options import ByteLimit, env_option
 from actorkit.cli.member_config import MemberCommand, blaming, member_config_option, place_of
 from actorkit.cli.node_projections import import_projections, projections_of
 from actorkit.cli.opened import journal_option
@@ -89,12 +89,12 @@ _log = structlog.get_logger("actorkit.node")
 @env_option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address at which --api is served.")
 @env_option(
     "--body-max-bytes",
-    type=click.IntRange(1),
+    type=ByteLimit(),
     help="The largest request body for the application of --api; 1 MiB by default, or aiohttp's client_max_size.",
 )
 @env_option(
     "--body-timeout-s",
-    type=click.IntRange(1, 86_400),
+    type=click.FloatRange(0, 86_400, min_open=True),
     help="Seconds in which a client must send its body to the application of --api; 10 by default.",
 )
 @env_option(
@@ -132,7 +132,7 @@ def node(
     api: str | None,
     http: str,
     body_max_bytes: int | None,
-    body_timeout_s: int | None,
+    body_timeout_s: float | None,
     root_path: str | None,
     shards: int | None,
     console: Literal["on", "read-only", "off"],
@@ -170,12 +170,10 @@ def node(
             plans = named(schedules, place_of("schedules"), "dict", lambda it: isinstance(it, Mapping))
     with blaming("task"):
         tasks = _tasks(task)
-    if root_path and not re.fullmatch(r"/[\w./~-]*", root_path, re.ASCII):
-        raise ConfigError(f"{place_of('root_path')} must be a plain path that begins with a slash, such as /shop.")
     hosting = HostOptions(body_max_bytes, body_timeout_s, root_path or None)
-    needs_api = hosting.first_given()
-    if api is None and needs_api is not None:
-        raise ConfigError(f"{place_of(needs_api)} applies to a web application. Name one with --api MODULE:NAME.")
+    if api is None:
+        why = "applies to a web application. Name one with --api MODULE:NAME."
+        _check_hosting(hosting, unused=dict.fromkeys(hosting.given(), why))
     make_api = None
     if api is not None:
         with blaming("api"):
@@ -202,6 +200,7 @@ def node(
     if make_api is not None:
         with blaming("api"):
             server = ApiServer(make_api, system, hosting)
+        _check_hosting(hosting, unused=server.unused)
         with blaming("http"):
             check_http()
             if not check:  # A running node may have the port.
@@ -210,6 +209,20 @@ def node(
         report_checked()
         return
     run(_serve(system, worker, server, projecting, types, leave_delay_s))
+
+
+def _check_hosting(hosting: HostOptions, *, unused: Mapping[str, str]) -> None:
+    """Check the options for an application. ``unused`` has the reason for each one that does not apply."""
+    context = click.get_current_context()
+    # An image may set a variable for all its commands, or the program may read a variable of that name itself.
+    ignored = [name for name in unused if context.get_parameter_source(name) is ParameterSource.ENVIRONMENT]
+    path = hosting.root_path
+    if path and "root_path" not in ignored and not re.fullmatch(r"/[\w./~-]*", path, re.ASCII):
+        raise ConfigError(f"{place_of('root_path')} must be a plain path that begins with a slash, such as /shop.")
+    for name, why in unused.items():
+        if name not in ignored:
+            raise ConfigError(f"{place_of(name)} {why}")
+        doubt(place_of(name), f"It is ignored, because it {why}")
 
 
 def _warn_of_other_systems(module: str) -> None:

@@ -11,10 +11,10 @@ import structlog
 from click.core import ParameterSource
 
 from actorkit import logs
-from actorkit.cli.config import current_config
 from actorkit.cli.member_config import MemberCommand, place_of
 from actorkit.cli.node import node
 from actorkit.cli.serving import pop_member_options
+from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.node import ActorSystem
 
@@ -81,11 +81,9 @@ def _configured(context: click.Context, arguments: dict[str, Any]) -> dict[str, 
         logs.configure(level=level)
     if not _is_set(context, "operations"):
         options["operations"] = ""
-    configured = pop_member_options(options)
+    configured = pop_member_options(options, arguments.pop("settings", SystemSettings()))
     configured["shards"] = options.pop("shards")
     configured["console"] = options.pop("console")
-    if "settings" in arguments:
-        configured["settings"] = current_config().system_settings(arguments.pop("settings"))
     unused = [place_of(name) for name in options if _is_set(context, name)]
     if unused:
         _log.info("node.options_unused", options=unused)

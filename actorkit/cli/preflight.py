@@ -1,4 +1,8 @@
-"""The checks of ``--check`` that a start makes only when it opens its journal and its ports. None connects."""
+"""The checks of ``--check`` that a start makes only when it opens its journal and its ports. None connects.
+
+A mistake that holds on every machine is an error. What only this machine lacks is a warning, because a CI job checks
+the production file without its directories, certificates and addresses.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +14,11 @@ from ipaddress import ip_address
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from actorkit._postgres.address import parse_address
 from actorkit._postgres.dsn import postgres_body
+from actorkit._util.terminal import printable
 from actorkit.cli.config_file import ConfigError, Given
 from actorkit.journal.parts import parts_of
 from actorkit.remoting.security import host_and_port, is_any_address
@@ -22,17 +29,24 @@ if TYPE_CHECKING:
 _DEFAULT_AUTHORITY: Final = "~/.postgresql/root.crt"
 
 
+def _warn(text: str) -> None:
+    # Not in the log, whose level could hide it.
+    click.echo(printable(f"Warning: A start on this machine would fail. {text}"), err=True)
+
+
 def check_journal_file(store: Store, place: str) -> None:
     """Check that SQLite could open or create the journal."""
     local = parts_of(store).local_file
     if local is None:
         return
-    if local.file.is_dir():
+    # Unlike the methods of a Path, these do not raise in a directory that only the node's user may enter.
+    directory = local.file.parent
+    if os.path.isdir(local.file):
         raise ConfigError(f"{place} names the directory {local.file}. Add the name of the journal's file.")
-    if not local.file.parent.is_dir():
-        raise ConfigError(f"{place} names a file in {local.file.parent}, which is no directory. Create it first.")
-    if not os.access(local.file.parent, os.W_OK | os.X_OK) and not local.file.exists():
-        raise ConfigError(f"{place} names a file in {local.file.parent}, where this user cannot write. Allow that.")
+    if not os.path.isdir(directory):
+        _warn(f"{place} names a file in {directory}, which is no directory. Create it first.")
+    elif not os.access(directory, os.W_OK | os.X_OK) and not os.path.exists(local.file):
+        _warn(f"{place} names a file in {directory}, where this user cannot write. Allow that.")
 
 
 def check_tls_files(url: Given) -> None:
@@ -50,21 +64,24 @@ def check_tls_files(url: Given) -> None:
         needed += ["sslrootcert", "sslcrl"]
     for name in needed:
         if name in given and not os.access(given[name], os.R_OK):
-            raise ConfigError(f"{url.place}: the file of the parameter {name} cannot be read. Correct its path.")
+            _warn(f"{url.place}: the file of the parameter {name} cannot be read. Correct its path.")
     has_authority = "sslrootcert" in given or os.path.exists(os.path.expanduser(_DEFAULT_AUTHORITY))
     if mode.startswith("verify") and not has_authority:
-        raise ConfigError(
+        _warn(
             f"{url.place} has sslmode={mode}, but there is no {_DEFAULT_AUTHORITY}. Name the authority of the "
             "server's certificate with sslrootcert=FILE, or with sslrootcert=system if it is a public one."
         )
 
 
+def check_host(address: Given) -> None:
+    """Check that an address is this machine's. A running node may have the port, so it is not taken."""
+    host, _ = host_and_port(str(address.value))
+    if _is_foreign(host):
+        _warn(f"{address.place} names {host}, which is no address of this machine. Use one, or *.")
+
+
 def check_ports(addresses: Sequence[Given]) -> None:
-    """Check that the addresses are this machine's and differ. A running node may have the ports, so none is taken."""
-    for given in addresses:
-        host, _ = host_and_port(str(given.value))
-        if _is_foreign(host):
-            raise ConfigError(f"{given.place} names {host}, which is no address of this machine. Use one, or *.")
+    """Check that the addresses differ."""
     for one, other in combinations(addresses, 2):
         if _overlap(str(one.value), str(other.value)):
             raise ConfigError(f"{one.place} and {other.place} have the same port. Change one.")

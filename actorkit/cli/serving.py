@@ -14,15 +14,24 @@ import structlog
 
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.redaction import shown
-from actorkit._util.stray_text import stray_text_in, tidied
+from actorkit._util.stray_text import has_placeholder, stray_text_in, tidied
 from actorkit._util.terminal import printable
 from actorkit.cli.config import Database, current_config, doubt, password_source, placed, tls_of
 from actorkit.cli.config_file import Given
 from actorkit.cli.config_options import TidyArgument, env_option
-from actorkit.cli.member_config import as_given, blaming, checked_settings, described, place_of, unknown_variables
-from actorkit.cli.preflight import check_journal_file, check_ports, check_tls_files
+from actorkit.cli.member_config import (
+    as_given,
+    blaming,
+    checked_settings,
+    described,
+    may_turn_operations_off,
+    place_of,
+    unknown_variables,
+)
+from actorkit.cli.preflight import check_host, check_journal_file, check_ports, check_tls_files
 from actorkit.cli.user_code import named
 from actorkit.clustering import check_message_size
+from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.journal.sqlite_paths import meant_file
 from actorkit.node import ActorSystem
@@ -34,6 +43,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _OPERATIONS: Final = "127.0.0.1:9180"
 _READY_POLL_S: Final = 0.02
+_DEFAULTS: Final = SystemSettings()
+_UNEXPANDED: Final = "It has a placeholder such as ${NAME}, which actorkit does not expand. Write the value itself."
 _FILE: Final = click.Path(exists=True, dir_okay=False)
 
 _log = structlog.get_logger("actorkit.node")
@@ -51,8 +62,7 @@ def _with(command: F, *options: Callable[[F], F]) -> F:
 
 
 def _default_operations() -> str:
-    # Any other empty variable counts as unset, but this one turns the port off.
-    if "ACTORKIT_OPERATIONS" in os.environ:
+    if may_turn_operations_off():
         return ""
     return _OPERATIONS
 
@@ -139,12 +149,14 @@ def pop_password(options: dict[str, Any], database: Database, url: str) -> Passw
     return password_source(as_given(database, url), file, function)
 
 
-def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:
+def pop_member_options(options: dict[str, Any], defaults: SystemSettings = _DEFAULTS) -> dict[str, Any]:
     """Remove and check the options of every member, and return the keyword arguments of its ``ActorSystem``."""
     for name, similar in unknown_variables().items():
         _log.warning("node.unknown_variable", variable=name, did_you_mean=similar)
     config = current_config()
-    checked_settings(config)
+    for given in checked_settings(config, defaults).values():
+        if has_placeholder(str(given.value)):
+            doubt(given.place, _UNEXPANDED)
     arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
     stray = stray_text_in(arguments["name"] or "")
     if stray is not None:
@@ -154,7 +166,7 @@ def pop_member_options(options: dict[str, Any]) -> dict[str, Any]:
             check_address(name)
     if arguments["advertise"]:
         arguments["advertise"] = _advertised(arguments["advertise"], arguments["listen"])
-    arguments["settings"] = config.system_settings()
+    arguments["settings"] = config.system_settings(defaults)
     arguments["tls"] = tls_of(*(_pop_given(options, f"tls_{name}") for name in ("certificate", "key", "authority")))
     url = options.pop("journal")
     store = config.store(url, pop_password(options, "journal", url))
@@ -181,6 +193,8 @@ def check_address(name: str) -> None:
     """Check an option that is a ``host:port`` to listen on."""
     with placed(place_of(name)):
         host_and_port(_option(name))
+    if _option("check"):
+        check_host(as_given(name, _option(name)))
 
 
 def check_http() -> None:
@@ -284,6 +298,8 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
                 param_hint="--serve",
             )
         pools[pool] = int(count)
+    if any(map(has_placeholder, pools)):
+        doubt(place_of("serve"), _UNEXPANDED)
     return pools
 
 

@@ -10,6 +10,18 @@ from typing import Any
 from aiohttp import web
 
 from actorkit.http.exchange import LIST_HEADERS, POLL_S, Exchange, Response
+from actorkit.problems import Problem
+
+
+class BodyRefused(TimeoutError):
+    """Ends the reading of a body that has broken a limit of ``actorkit node``.
+
+    aiohttp reads the rest of a body after the response, and logs any error but a ``TimeoutError`` that it meets there.
+    """
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(problem.detail)
+        self.problem = problem
 
 
 def application(answer: Callable[[Exchange], Awaitable[Response]]) -> web.Application:
@@ -69,6 +81,9 @@ class _AiohttpExchange:
                 async with asyncio.timeout(timeout_s):
                     while len(body) <= max_bytes and not content.at_eof():
                         body += await content.readany()
+                content.read_nowait(0)  # It raises an error that has come together with the last bytes.
+        except BodyRefused as error:
+            raise error.problem from None
         except web.RequestPayloadError as error:
             raise ConnectionResetError from error
         # If a middleware has read the body, the request has kept it.

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import PurePath
 
 from actorkit import logs
-from actorkit._util.stray_text import stray_text_in, tidied
+from actorkit._util.stray_text import has_placeholder, stray_text_in, tidied
 from actorkit.errors import ConfigurationError
 
 _log = logs.get_logger("actorkit.journal")
@@ -39,7 +39,9 @@ def meant_file(written: str, what: str, decode: Callable[[str], str] = str) -> s
                 f"The path in the URL of the {what} has {stray}. It would open a new, empty {what}. Write the path "
                 "itself. If the name is meant as it stands, create the file first."
             )
-        _warn(what, decode(path), stray)
+        # The rest of a line does not end in a directory, so one such as "Team #1" is meant.
+        if has_placeholder(name) or not os.path.isdir(decode(str(within))):
+            _warn(what, decode(path), stray)
     return decode(path)
 
 

@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, SystemSettings, system_from_config
 from actorkit.cli.main import main
+from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import ConfigurationError
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
@@ -35,6 +36,8 @@ NODES = tuple(each for each in MEMBERS if each[0] != "worker")
 POOLS = tuple(each for each in MEMBERS if each[0] != "demo")
 API = (*NODE, "--api", "tests.cli.test_bad_values:api")
 SERVERS = (API, DEMO, (*API, "--check"), (*DEMO, "--check"))
+APPLICATION = (*NODE, "--api", "tests.cli.test_bad_values:application")
+HOSTS = (APPLICATION, (*APPLICATION, "--check"))
 OPERATORS = (
     *((name,) for name in ("console", "members", "runs", "schedules", "shards", "workers")),
     *(("journal", name) for name in ("check", "init", "token", "upgrade")),
@@ -79,10 +82,22 @@ REFUSED = [
     ("tls_key", f"-----BEGIN PRIVATE KEY-----\n{SECRET}", "readable file", MEMBERS),
     ("tls_key", "actorkit.toml", "together", MEMBERS),
     # A start finds these when it opens the journal or the port.
-    ("journal", "sqlite:///missing/shop.db", "no directory", CHECKS),
     ("journal", "sqlite:///.", "directory", CHECKS),
-    ("journal", f"{POSTGRES}?sslmode=verify-full&sslrootcert=missing.pem", "sslrootcert", CHECKS),
     ("listen", "127.0.0.1:9180", "same port", CHECKS),
+    ("body_max_bytes", "0", "bytes from 1", HOSTS),
+    ("body_max_bytes", RECORD, "64 MiB", HOSTS),
+    ("body_timeout_s", "0", "seconds above 0", HOSTS),
+    ("body_timeout_s", "nan", "seconds above 0", HOSTS),
+    ("body_timeout_s", "10s", "seconds above 0", HOSTS),
+    ("root_path", "shop", "begins with a slash", HOSTS),
+    ("root_path", "/${PREFIX}", "plain path", HOSTS),
+    ("root_path", POSTGRES, "plain path", HOSTS),
+]
+
+FOR_ANOTHER_MACHINE = [
+    ("journal", "sqlite:///missing/shop.db", "no directory"),
+    ("journal", f"{POSTGRES}?sslmode=verify-full&sslrootcert=missing.pem", "sslrootcert"),
+    ("listen", "192.0.2.1:9080", "no address of this machine"),
 ]
 
 ACCEPTED = [
@@ -111,6 +126,10 @@ def api(system):
     return Api(system, entities={}, authorize=lambda call: None)
 
 
+async def application(scope, receive, send):
+    pass
+
+
 @dataclass
 class Outcome:
     status: int
@@ -130,6 +149,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr("actorkit.logs.configure", lambda **_: None)
     monkeypatch.setattr("actorkit.cli.node._entity_types", list)
     monkeypatch.setattr("atexit.register", lambda *_: None)
+    monkeypatch.setattr("actorkit.cli.preflight._is_foreign", lambda host: host == "192.0.2.1")
     for command in ("node", "worker"):
         monkeypatch.setattr(f"actorkit.cli.{command}.run", lambda serving: serving.close())
     demo = "examples.capacity_service.process"
@@ -237,6 +257,83 @@ def test_an_untidy_value_means_the_same_everywhere(run, key, value, meant, warni
             assert warning in each["why"]
 
 
+@pytest.mark.parametrize(("key", "value", "expected"), list(cases(FOR_ANOTHER_MACHINE, fast=(0,))))
+def test_check_only_warns_of_what_this_machine_lacks(run, key, value, expected):
+    for command, source in ways(key, CHECKS):
+        outcome = run(command, source, key, value)
+        assert outcome.status == 0, (command, source, outcome.output)
+        [warning] = [line for line in outcome.output.splitlines() if line.startswith("Warning: ")]
+        assert place(source, key) in warning
+        assert expected in warning
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("key", "value", "meant"), [("body_max_bytes", "64 MiB", 64 << 20), ("body_timeout_s", "0.5", 0.5)]
+)
+def test_a_limit_of_bodies_is_written_like_a_setting(run, monkeypatch, key, value, meant):
+    given = []
+    monkeypatch.setattr("actorkit.cli.api_server.Host", lambda system, options: given.append(options))
+    monkeypatch.setattr("actorkit.cli.api_server._asgi_server", lambda app, host: None)
+    for source in SOURCES:
+        assert run((*APPLICATION, "--check"), source, key, value).status == 0
+        assert getattr(given.pop(), key) == meant
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("command", [(*NODE, "--check"), (*API, "--check")])
+def test_an_option_that_does_not_apply_is_refused_unless_it_is_a_variable(run, command):
+    for key, value in [("root_path", "./data"), ("body_max_bytes", "10")]:
+        outcome = run(command, "variable", key, value)
+        assert outcome.status == 0
+        assert [each["place"] for each in outcome.log] == [place("variable", key)]
+    for source in ("flag", "file"):
+        outcome = run(command, source, "body_max_bytes", "10")
+        assert outcome.status == 2
+        assert f"{place(source, 'body_max_bytes')} applies to" in outcome.output
+
+
+@pytest.mark.thorough
+def test_a_placeholder_in_a_pool_or_a_setting_is_a_warning(run):
+    for key in ("serve", "postgres__lock_directory"):
+        outcome = run(("worker", "json", *["--serve", "cpu"] * (key != "serve")), "variable", key, "${NAME}")
+        assert outcome.status == 0
+        assert [each["place"] for each in outcome.log] == [place("variable", key)]
+
+
+@pytest.mark.thorough
+def test_names_that_only_look_stray_are_used_without_a_word(run):
+    from actorkit.journal.sqlite_paths import meant_file
+
+    Path("Team #1").mkdir()
+    with capture_logs() as log:
+        assert meant_file("Team #1/report #2.db", "database") == "Team #1/report #2.db"
+    assert log == []
+    for name in ("shop.db #2", "shop.db # was old.db", "shop #production"):
+        with pytest.raises(ConfigurationError, match="a comment"):
+            meant_file(name, "database")
+
+
+@pytest.mark.thorough
+def test_check_shows_a_connection_string_whatever_its_first_parameter_is(run):
+    outcome = run((*NODE, "--check"), "flag", "journal", f"application_name=x host=127.0.0.1 password={SECRET}")
+    assert "application_name=x host=127.0.0.1 password=***" in outcome.output
+
+
+@pytest.mark.thorough
+def test_a_token_in_place_of_its_file_is_not_quoted(run):
+    outcome = run(("drain", "127.0.0.1:1"), "variable", "token_file", SECRET)
+    assert "Cannot read" in outcome.output
+
+
+@pytest.mark.thorough
+def test_the_demo_takes_what_its_own_reader_took(run):
+    Path("large.toml").write_text(f"# {'x' * 100_000}\nshards = 7\n")
+    assert "shards = 7" in CliRunner().invoke(main, [*DEMO, "--config", "large.toml", "--check"]).output
+    result = CliRunner().invoke(main, ["demo", "analytics", "--once"], env={"ACTORKIT_CONFIG": "missing.toml"})
+    assert "There is no journal" in result.output
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", ["shop.db ", "${SHOP}.db"])
 def test_a_journal_that_an_earlier_release_made_under_an_odd_name_stays_in_use(run, name):
@@ -274,7 +371,11 @@ def test_a_blank_variable_is_unset_but_turns_the_operations_port_off(run, blank)
     for command in STARTS:
         assert run(command, "variable", "journal", blank).arguments["journal"].file.name == "shop.db"
         assert run(command, "variable", "tls_key", blank).arguments["tls"] is None
+    for command in (NODE, WORKER, PROGRAM):
         assert run(command, "variable", "operations", blank).arguments["operations"] == ""
+    # Health checks of the demo of 0.5.0 found the port with such a variable.
+    assert run(DEMO, "variable", "operations", blank).arguments["operations"] == "127.0.0.1:9180"
+    assert run(DEMO, "flag", "operations", blank).arguments["operations"] == ""
 
 
 @pytest.mark.thorough
@@ -330,3 +431,11 @@ def test_a_programs_own_store_and_settings_are_kept(run):
     system = system_from_config(Path("actorkit.toml"), journal=store, settings=own)
     assert system.store is store
     assert system.settings.sharding == ShardingSettings(calls_max=6, entities_max=7)
+
+
+def test_the_file_is_checked_against_the_programs_settings(run):
+    Path("actorkit.toml").write_text("[cluster]\nlease_s = 0.6\n")
+    own = SystemSettings(cluster=ClusterSettings(announce_s=0.1))
+    cluster = system_from_config("actorkit.toml", journal="memory://", settings=own).settings.cluster
+    assert cluster.lease_s == 0.6
+    assert cluster.announce_s == 0.1

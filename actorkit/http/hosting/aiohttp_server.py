@@ -11,6 +11,7 @@ from typing import Final, cast
 from aiohttp import web
 
 from actorkit._util.tasks import Tasks, log_crash
+from actorkit.http.aiohttp_app import BodyRefused
 from actorkit.http.current import serving_node
 from actorkit.http.failures import encode_problem, log_failure
 from actorkit.http.hosting.host import (
@@ -37,16 +38,15 @@ _CLOSE_MAX_S: Final = 1.0
 """The time that a WebSocket's client gets to confirm the close."""
 
 
-class _SlowBody(TimeoutError):
-    """aiohttp reads the rest of a body after the response, and logs any other error that it meets there."""
-
-
 class _Visit:
     """What the server knows of one request."""
 
     def __init__(self, request: web.Request, host: Host) -> None:
         self._request = request
         self._host = host
+        self.max_bytes = host.body_max_bytes(request.client_max_size)
+        """The limit of the body. For aiohttp, 0 is no limit."""
+        self._size_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.response: web.StreamResponse | None = None
         """The response whose headers were sent."""
@@ -64,13 +64,38 @@ class _Visit:
         if transport is None or self._request.content.is_eof():
             return
         if transport.is_reading():
-            self._request.content.set_exception(_SlowBody())
+            self._request.content.set_exception(BodyRefused(self._host.too_slow()))
         else:
             self.time_body()  # The buffer is full, so the client waits for the handler.
 
+    def limit_body(self) -> None:
+        """Raise 413 if the body is known to be too large, and else watch a body whose size is not known.
+
+        aiohttp applies its limit in ``request.read()``, but not to a handler that streams ``request.content``. It has
+        no hook for arriving bytes. So the size is polled while they arrive, and checked before a reader sees the end.
+        """
+        request = self._request
+        if not self.max_bytes or not request.body_exists:
+            return
+        if max(request.content_length or 0, request.content.total_bytes) > self.max_bytes:
+            raise too_large(self.max_bytes)
+        if request.content_length is None or "Content-Encoding" in request.headers:
+            request.content.on_eof(self._check_size)
+            self._poll_size()
+
+    def _poll_size(self) -> None:
+        self._check_size()
+        if self.awaits_body and self._request.content.exception() is None:
+            self._size_timer = asyncio.get_running_loop().call_later(_POLL_S, self._poll_size)
+
+    def _check_size(self) -> None:
+        if self._request.content.total_bytes > self.max_bytes:
+            self._request.content.set_exception(BodyRefused(too_large(self.max_bytes, closes=True)))
+
     def end(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._size_timer):
+            if timer is not None:
+                timer.cancel()
 
 
 _VISIT: Final = web.RequestKey("actorkit.visit", _Visit)
@@ -150,19 +175,17 @@ class AiohttpServer:
     ) -> web.StreamResponse:
         visit = _Visit(request, self._host)
         request[_VISIT] = visit
-        max_bytes = self._host.body_max_bytes(request.client_max_size)
-        if max_bytes != request.client_max_size:
-            request = request.clone(client_max_size=max_bytes)
+        original = request
+        if visit.max_bytes != request.client_max_size:
+            request = request.clone(client_max_size=visit.max_bytes)
         self._visits.add(visit)
         try:
-            # For aiohttp, a limit of 0 is no limit.
-            if 0 < max_bytes < (request.content_length or 0):
-                raise too_large(max_bytes)
+            visit.limit_body()
             await self._host.admit(request.transport, is_stream=_is_stream(request))
             visit.time_body()
             return await handler(request)
-        except _SlowBody:
-            return await _answer(self._host.too_slow(), request, visit.response)
+        except BodyRefused as error:
+            return await _answer(error.problem, request, visit.response)
         except ANSWERED as error:
             return await _answer(error, request, visit.response)
         except ConnectionError:
@@ -170,6 +193,9 @@ class AiohttpServer:
                 raise
             return web.Response(status=400)  # The client has left, which is no error of the application.
         finally:
+            # aiohttp passes the original to on_response_prepare, which may need what a middleware has stored.
+            if request is not original:
+                original.update(request)
             visit.end()
             self._visits.remove(visit)
 

@@ -57,11 +57,8 @@ class HostOptions(NamedTuple):
     body_timeout_s: float | None = None
     root_path: str | None = None
 
-    def first_given(self) -> str | None:
-        for name, value in self._asdict().items():
-            if value is not None:
-                return name
-        return None
+    def given(self) -> list[str]:
+        return [name for name, value in self._asdict().items() if value is not None]
 
 
 class Host(ServingNode):
@@ -129,8 +126,12 @@ class Host(ServingNode):
             server.cancel()
 
 
-def too_large(max_bytes: int) -> Problem:
-    return Problem(413, "request-too-large", f"The body has more than {max_bytes:,} bytes.")
+def too_large(max_bytes: int, *, closes: bool = False) -> Problem:
+    """Return the 413. With ``closes``, it announces that the server will not read the rest of the body."""
+    headers: dict[str, str] = {}
+    if closes:
+        headers["Connection"] = "close"
+    return Problem(413, "request-too-large", f"The body has more than {max_bytes:,} bytes.", headers=headers)
 
 
 def problem_in_route(error: Exception, where: str) -> Problem:

@@ -20,7 +20,7 @@ from click.core import ParameterSource
 
 from actorkit import logs
 from actorkit import run as run_loop
-from actorkit.cli.config import current_config, doubt
+from actorkit.cli.config import Config, current_config, doubt
 from actorkit.cli.config_file import ConfigError
 from actorkit.cli.config_options import env_option as option
 from actorkit.cli.member_config import MemberCommand, member_config_option, place_of
@@ -189,9 +189,11 @@ def _check(settings: NodeSettings) -> None:
 
 def _check_journal(journal: str) -> None:
     """Check the journal of a command that has no ``--config``."""
-    config = current_config()
-    config.checked_journal(journal)
-    in_file = config.entries.get(("journal",))
+    Config({}).checked_journal(journal)
+    try:
+        in_file = current_config().entries.get(("journal",))
+    except ConfigError:
+        return  # The file of ACTORKIT_CONFIG is the nodes', and need not exist where this command runs.
     is_default = click.get_current_context().get_parameter_source("journal") is ParameterSource.DEFAULT
     if is_default and in_file is not None and in_file.value != journal:
         doubt(in_file.place, f"This command does not take its journal from the file, and uses {journal}.")

@@ -119,7 +119,12 @@ class Node:
 def _system(settings: NodeSettings, labels: dict[str, str]) -> ActorSystem:
     defaults = settings.system
     persistence = msgspec.structs.replace(defaults.persistence, keys_max=settings.keys_max)
-    member: dict[str, Any] = {"operations": "", **settings.member}
+    member: dict[str, Any] = {"operations": ""}
+    addresses = {"listen": settings.remoting, "advertise": settings.advertise, "operations": settings.operations}
+    for name, address in addresses.items():
+        if address is not None:
+            member[name] = str(address)
+    member.update(settings.member)
     try:
         return ActorSystem(
             journal=settings.journal,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from actorkit import SystemSettings
+from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
 
@@ -40,12 +41,32 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     request_deadline_s: float
     released_memory_s: float
     keys_max: int
+    remoting: Address | None = None
+    """The address for other nodes. ``None`` takes a free port on the interface that reaches the journal."""
+    advertise: Address | None = None
+    """The address at which other nodes reach this one, if it differs from ``remoting``."""
+    operations: Address | None = None
+    """The address of the operations port, or ``None`` for no such port."""
     system: SystemSettings = SystemSettings()
     member: dict[str, Any] = {}
-    """Further arguments of the ``ActorSystem``, such as its addresses and TLS."""
+    """Further arguments of the ``ActorSystem``, such as TLS. They override the addresses above."""
     operator_tokens: Path | None = None
     """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
     program: str = "actorkit demo"
     """The command that runs the service on this machine, for the page's hint."""
+
+
+if not TYPE_CHECKING:
+    _READER = "examples.capacity_service.process.former_reader"
+    _ADVICE = "use actorkit.system_from_config, or an option of your own"
+    __getattr__ = deprecated_names(
+        __name__,
+        {
+            "Seconds": DeprecatedName("examples.capacity_service.options:Seconds", "0.6.0"),
+            "option": DeprecatedName("actorkit.cli.config_options:env_option", "0.6.0", _ADVICE),
+            "parse_address": DeprecatedName(f"{_READER}:parse_address", "0.6.0", _ADVICE),
+            "read_config": DeprecatedName(f"{_READER}:read_config", "0.6.0", _ADVICE),
+        },
+    )

@@ -85,11 +85,11 @@ async def test_anything_else_is_refused_with_the_forms_that_work(system, named, 
     assert "aiohttp or ASGI application" in refused.value.message
 
 
-async def test_options_that_would_have_no_effect_are_refused(system):
-    with pytest.raises(click.ClickException, match="ApiSettings"):
-        ApiServer(api_of, system, HostOptions(body_max_bytes=10))
-    with pytest.raises(click.ClickException, match="add_subapp"):
-        ApiServer(aiohttp_of, system, HostOptions(root_path="/shop"))
+async def test_options_that_would_have_no_effect_are_named(system):
+    assert "ApiSettings" in ApiServer(api_of, system, HostOptions(body_max_bytes=10)).unused["body_max_bytes"]
+    unused = ApiServer(aiohttp_of, system, HostOptions(body_max_bytes=10, root_path="/shop")).unused
+    assert list(unused) == ["root_path"]
+    assert "add_subapp" in unused["root_path"]
 
 
 async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):

@@ -1,10 +1,12 @@
 """The node's rules for the requests of an aiohttp or a FastAPI application."""
 
 import asyncio
+import gzip
 from contextlib import asynccontextmanager, closing
 
 import aiohttp
 import pytest
+from aiohttp import web
 
 from actorkit import ActorSystem
 from actorkit.http.file_budget import FileBudget
@@ -103,6 +105,62 @@ async def test_a_large_body_gets_413_with_or_without_a_length(app, system, logs)
             async with node.http.post("/size", data=body) as response:
                 assert response.status == status
     assert alarms(logs) == []
+
+
+async def test_an_aiohttp_handler_that_streams_the_body_has_the_same_limit(system, shop, logs):
+    async def count(request):
+        shop.happened.append("reads")
+        return web.json_response(sum([len(chunk) async for chunk in request.content.iter_any()]))
+
+    app = with_aiohttp(shop, system)
+    app.router.add_post("/count", count)
+    chunked = b"POST /count HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+    end = b"0\r\n\r\n"
+    async with served(app, system, body_max_bytes=100) as node:
+        for size, last, status in [(100, end, 200), (101, end, 413), (101, b"", 413)]:
+            shop.happened.clear()
+            reader, writer = await asyncio.open_connection(*host_and_port(node.address))
+            with closing(writer):
+                writer.write(chunked)
+                await until(lambda: "reads" in shop.happened)
+                writer.write(b"%x\r\n%s\r\n%s" % (size, b"x" * size, last))
+                assert (await reader.readline()).startswith(b"HTTP/1.1 %d" % status)
+        for size, status in [(100, 200), (10_000, 413)]:
+            body = gzip.compress(b"x" * size)
+            async with node.http.post("/count", data=body, headers={"Content-Encoding": "gzip"}) as response:
+                assert response.status == status
+    assert alarms(logs) == []
+
+
+async def test_a_mounted_api_answers_a_large_chunked_body_with_413(app, system):
+    head = (
+        b"POST /rpc/hosted-item/tea/add HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
+        b"Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n"
+    )
+    async with served(app, system, body_max_bytes=100) as node:
+        reader, writer = await asyncio.open_connection(*host_and_port(node.address))
+        with closing(writer):
+            writer.write(head)
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b'70\r\n%s{"units": 2}\r\n0\r\n\r\n' % (b" " * 100))
+            assert (await reader.readline()).startswith(b"HTTP/1.1 413")
+
+
+async def test_a_raised_limit_keeps_what_a_middleware_stores_for_the_response(system, shop):
+    key = web.RequestKey("trace", str)
+
+    @web.middleware
+    async def trace(request, handler):
+        request[key] = "t-1"
+        return await handler(request)
+
+    async def add_header(request, response):
+        response.headers["X-Trace"] = request.get(key, "lost")
+
+    app = with_aiohttp(shop, system, middlewares=[trace])
+    app.on_response_prepare.append(add_header)
+    async with served(app, system, body_max_bytes=1 << 21) as node, node.http.post("/size") as response:
+        assert response.headers["X-Trace"] == "t-1"
 
 
 @pytest.mark.parametrize(
