@@ -11,13 +11,14 @@ from typing import Any, Final, TypeVar
 
 import click
 import structlog
+from click.core import ParameterSource
 
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.redaction import shown
 from actorkit._util.stray_text import has_placeholder, stray_text_in, tidied
 from actorkit._util.terminal import printable
-from actorkit.cli.config import Database, current_config, doubt, password_source, placed, tls_of
-from actorkit.cli.config_file import Given
+from actorkit.cli.config import Config, Database, current_config, doubt, password_source, placed, tls_of
+from actorkit.cli.config_file import ConfigError, Given
 from actorkit.cli.config_options import TidyArgument, env_option
 from actorkit.cli.member_config import (
     as_given,
@@ -203,6 +204,18 @@ def check_http() -> None:
     if _option("check"):
         # The operations port opens later, and would move to a free one.
         check_ports(_addresses("http", "listen"))
+
+
+def check_journal(journal: str) -> None:
+    """Check the journal of a command that has no ``--config``."""
+    Config({}).checked_journal(journal)
+    try:
+        in_file = current_config().entries.get(("journal",))
+    except ConfigError:
+        return  # The file of ACTORKIT_CONFIG is the nodes', and need not exist where this command runs.
+    is_default = click.get_current_context().get_parameter_source("journal") is ParameterSource.DEFAULT
+    if is_default and in_file is not None and in_file.value != journal:
+        doubt(in_file.place, f"This command does not take its journal from the file, and uses {journal}.")
 
 
 def _advertised(given: str, listen: str | None) -> str | None:

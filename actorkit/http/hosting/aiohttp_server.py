@@ -195,7 +195,7 @@ class AiohttpServer:
         finally:
             # aiohttp passes the original to on_response_prepare, which may need what a middleware has stored.
             if request is not original:
-                original.update(request)
+                original.update(request.items())
             visit.end()
             self._visits.remove(visit)
 

@@ -20,11 +20,10 @@ from click.core import ParameterSource
 
 from actorkit import logs
 from actorkit import run as run_loop
-from actorkit.cli.config import Config, current_config, doubt
 from actorkit.cli.config_file import ConfigError
 from actorkit.cli.config_options import env_option as option
 from actorkit.cli.member_config import MemberCommand, member_config_option, place_of
-from actorkit.cli.serving import check_http, member_options, pop_member_options, report_checked
+from actorkit.cli.serving import check_http, check_journal, member_options, pop_member_options, report_checked
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
 from examples.capacity_service.http.deprecated import warn
@@ -187,18 +186,6 @@ def _check(settings: NodeSettings) -> None:
         raise click.ClickException(str(error)) from error
 
 
-def _check_journal(journal: str) -> None:
-    """Check the journal of a command that has no ``--config``."""
-    Config({}).checked_journal(journal)
-    try:
-        in_file = current_config().entries.get(("journal",))
-    except ConfigError:
-        return  # The file of ACTORKIT_CONFIG is the nodes', and need not exist where this command runs.
-    is_default = click.get_current_context().get_parameter_source("journal") is ParameterSource.DEFAULT
-    if is_default and in_file is not None and in_file.value != journal:
-        doubt(in_file.place, f"This command does not take its journal from the file, and uses {journal}.")
-
-
 @cli.command()
 @option("--nodes", type=click.IntRange(1, 100), default=3, help="The number of nodes.")
 @option(
@@ -215,7 +202,7 @@ def cluster(program: Program | None, nodes: int, base_http: int, journal: str, l
 
     Ctrl-C or SIGTERM stops them all gracefully. A second signal stops them at once.
     """
-    _check_journal(journal)
+    check_journal(journal)
     log = LogWriter(sys.stderr)
     running = run_local_cluster(
         nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE, log_level
@@ -262,7 +249,7 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
             f"This command needs the package {error.name}. Install it with: pip install 'sqlalchemy[asyncio]' duckdb"
         ) from error
     logs.configure(level="WARNING")
-    _check_journal(journal)
+    check_journal(journal)
     try:
         asyncio.run(run(journal, database, parquet, every, once, click.echo))
     except (ActorkitError, SQLAlchemyError, OSError) as error:

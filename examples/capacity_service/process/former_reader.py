@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import tomllib
 from pathlib import Path
 
 import click
 
-from actorkit.cli.config_file import read_entries
-from examples.capacity_service.process.files import FILE_MAX_BYTES
+from examples.capacity_service.process.files import read_text
 from examples.capacity_service.process.settings import Address
 
 
@@ -25,14 +25,19 @@ def read_config(context: click.Context, param: click.Parameter, value: Path | No
     """Make the file's keys the defaults of the options, so that the command line and the environment override them."""
     if value is None:
         return None
+    try:
+        keys = tomllib.loads(read_text(value))
+    except (OSError, ValueError, RecursionError) as error:
+        raise click.BadParameter(f"It is no readable TOML file: {error}", context, param) from None
     options = [option for option in context.command.params if option is not param]
-    names = {(flag.lstrip("-").replace("-", "_"),): str(option.name) for option in options for flag in option.opts}
+    names = {flag.lstrip("-").replace("-", "_"): str(option.name) for option in options for flag in option.opts}
     defaults = dict(context.default_map or {})
-    for key, given in read_entries(value, FILE_MAX_BYTES).items():
-        if key not in names:
-            raise click.BadParameter(f"{given.place} is unknown.", context, param)
-        defaults[names[key]] = given.value
-        if not isinstance(defaults[names[key]], list):
-            defaults[names[key]] = str(given.value)  # click would make a whole number of 1.5.
+    for key, given in keys.items():
+        name = names.get(key.replace("-", "_"))
+        if name is None:
+            raise click.BadParameter(f"{value} has the unknown key {key!r}.", context, param)
+        defaults[name] = given
+        if not isinstance(given, list):
+            defaults[name] = str(given)  # click would make a whole number of 1.5.
     context.default_map = defaults
     return value

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import warnings
+from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from actorkit import SystemSettings
-from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
 
@@ -58,15 +59,22 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The command that runs the service on this machine, for the page's hint."""
 
 
+_FORMER_NAMES: Final = {
+    "Seconds": "examples.capacity_service.options",
+    "option": "examples.capacity_service.process.command_line",
+    "parse_address": "examples.capacity_service.process.former_reader",
+    "read_config": "examples.capacity_service.process.former_reader",
+}
+
+
+def _former_name(name: str) -> object:
+    """Return a name that this module had in 0.5.0, with a warning."""
+    if name not in _FORMER_NAMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    module = _FORMER_NAMES[name]
+    warnings.warn(f"{__name__}.{name} is deprecated since 0.6.0: use {module}.{name}", DeprecationWarning, stacklevel=2)
+    return getattr(import_module(module), name)
+
+
 if not TYPE_CHECKING:
-    _READER = "examples.capacity_service.process.former_reader"
-    _ADVICE = "use actorkit.system_from_config, or an option of your own"
-    __getattr__ = deprecated_names(
-        __name__,
-        {
-            "Seconds": DeprecatedName("examples.capacity_service.options:Seconds", "0.6.0"),
-            "option": DeprecatedName("actorkit.cli.config_options:env_option", "0.6.0", _ADVICE),
-            "parse_address": DeprecatedName(f"{_READER}:parse_address", "0.6.0", _ADVICE),
-            "read_config": DeprecatedName(f"{_READER}:read_config", "0.6.0", _ADVICE),
-        },
-    )
+    __getattr__ = _former_name
