@@ -48,13 +48,17 @@ def time_text(time: datetime | None) -> str | UnsetType:
 
 
 class PoolAnswer(Struct, frozen=True, gc=False):
-    """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink."""
+    """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink.
+
+    Only a closed pool has `closed`.
+    """
 
     pool_id: PoolId
     capacity: Count
     reserved: Count
     remaining: Count
     version: Version
+    closed: bool | UnsetType = UNSET
 
 
 class PoolDescription(Struct, frozen=True):
@@ -101,7 +105,10 @@ class ReserveAnswer(Struct, frozen=True, gc=False):
 
 
 class ReleaseAnswer(Struct, frozen=True, gc=False):
-    """How much this call has released, and how much of the reservation is held after it."""
+    """How much this call has released, and how much of the reservation is held after it.
+
+    With `moved_to`, the reservation has moved to another pool, and nothing was freed. Release that id to cancel it.
+    """
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -109,6 +116,7 @@ class ReleaseAnswer(Struct, frozen=True, gc=False):
     held: Count
     remaining: Count
     version: Version
+    moved_to: ReservationId | UnsetType = UNSET
 
 
 class ReserveAllAnswer(Struct, frozen=True):

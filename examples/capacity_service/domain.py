@@ -50,7 +50,6 @@ __all__ = [
     "Reservation",
     "ReservationConflict",
     "ReservationExpired",
-    "ReservationMoved",
     "ReservationNotFound",
     "ReservationReleased",
     "Reserved",
@@ -110,10 +109,6 @@ class ReservationConflict(Rejected, code="reservation-conflict"):
 
 class ReservationReleased(Rejected, code="reservation-released"):
     """The reservation was released, or moved to another pool."""
-
-
-class ReservationMoved(Rejected, code="reservation-moved"):
-    """A release would free nothing, because the units are held under the id ``moved_to``."""
 
 
 class ReservationExpired(Rejected, code="reservation-expired"):
@@ -529,8 +524,6 @@ def release(
     if quantity is not None:
         _check_range("quantity", quantity, 1, QUANTITY_MAX)
     known = find(state, pool_id, part)
-    if part in state.moved:
-        raise _moved(ReservationMoved, state, part)
     if not known.held:
         return None
     freed = known.held if quantity is None else min(quantity, known.held)

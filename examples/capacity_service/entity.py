@@ -194,7 +194,8 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         if event is not None:
             self.emit(event)
         state = self.state
-        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version)
+        closed = state.closed or UNSET
+        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version, closed)
 
     def _grant(self, quantity: int, part: str | None, expires_at: datetime | None = None) -> ReserveAnswer:
         if part is None:
@@ -243,7 +244,10 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             if released == known.held and known.expires_at is not None:
                 self.forget(part)
             self.emit(replace(event, moved_to=moved_to))
-        return ReleaseAnswer(full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version)
+        successor = state.moved.get(part, UNSET)
+        return ReleaseAnswer(
+            full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version, successor
+        )
 
     def _plan(self) -> Plan | None:
         text = self.context.metadata.get("move")

@@ -22,7 +22,7 @@ FINAL = (200, 400, 404, 409)
 OUTCOMES = {
     *("hold ok", "hold insufficient-capacity", "reserve-all ok", "reserve-each ok", "confirm-all ok"),
     *("confirm ok", "confirm reservation-expired", "resize ok", "arrive ok", "arrive insufficient-capacity"),
-    *("adjust ok", "adjust version-conflict", "hold pool-closed", "release reservation-moved"),
+    *("adjust ok", "adjust version-conflict", "hold pool-closed", "release moved"),
 }
 """A run has exercised the service once ``Shop.did`` has all of these."""
 
@@ -235,7 +235,10 @@ class Shop:
         return (self._granted(answer) or [id])[0]
 
     async def _release(self, id, quantity=None):
-        await self._call("release", _given(reservation_id=id, quantity=quantity), *_about(id, "release", quantity))
+        body = _given(reservation_id=id, quantity=quantity)
+        answer = await self._call("release", body, *_about(id, "release", quantity))
+        if "moved_to" in answer.body:
+            self.did["release moved"] += 1
 
     async def _adjust(self, pool, add_capacity=None, if_version=None, closed=None):
         body = _given(pool_id=pool, add_capacity=add_capacity, if_version=if_version, closed=closed)

@@ -198,7 +198,7 @@ async def test_a_closed_pool_grants_nothing_and_is_not_listed(service: Client) -
     await service.reserve("p", 4, reservation_id="a", hold_s=600)
     await service.reserve("q", reservation_id="a")
     closed = await adjust(service, closed=True, capacity=20)
-    assert closed.body == {"pool_id": "p", "capacity": 20, "reserved": 4, "remaining": 16, "version": 3}
+    assert closed.body == {"pool_id": "p", "capacity": 20, "reserved": 4, "remaining": 16, "version": 3, "closed": True}
     assert (await adjust(service, closed=True)).body == closed.body
     assert (await service.reserve()).problem == "pool-closed"
     assert (await change(service, "p~a", quantity=5)).problem == "pool-closed"
@@ -223,10 +223,11 @@ async def test_a_read_shows_whether_a_pool_is_or_was_closed(service: Client) -> 
     await service.pool()
     opened = (await service.get("/rpc/pools/p")).body
     assert "closed" not in opened
-    await adjust(service, closed=True)
+    assert (await adjust(service, closed=True)).body["closed"] is True
+    assert (await service.pool()).body["closed"] is True
     closed = (await service.get("/rpc/pools/p")).body
     assert closed == {**opened, "version": 2, "closed": True}
-    await adjust(service, closed=False)
+    assert "closed" not in (await adjust(service, closed=False)).body
     assert (await service.get("/rpc/pools/p")).body == {**opened, "version": 3}
     assert (await service.get("/rpc/pools/p?at_version=2")).body == closed
 

@@ -43,9 +43,6 @@ async def test_every_answer_about_the_old_id_names_the_successor(service: Client
     shown = {**old, "pool_id": "p", "quantity": 2, "held": 0, "status": "released", "moved_to": new}
     assert (await look_up(service, "p~a")).body == shown
     for call, body, problem in [
-        ("release", old, "reservation-moved"),
-        ("release", {**old, "quantity": 1}, "reservation-moved"),
-        ("release-all", {"releases": [{"reservation_id": new}, old]}, "reservation-moved"),
         ("confirm", old, "reservation-released"),
         ("confirm-all", {"confirmations": [old]}, "reservation-released"),
         ("change", {**old, "quantity": 3}, "reservation-released"),
@@ -56,9 +53,17 @@ async def test_every_answer_about_the_old_id_names_the_successor(service: Client
         assert reply.status == 409, call
         assert reply.problem == problem
         assert reply.body["moved_to"] == new
+    nothing_freed = {**old, "pool_id": "p", "released": 0, "held": 0, "remaining": 10, "version": 3, "moved_to": new}
+    assert (await service.release("p~a")).body == nothing_freed
+    assert (await service.release("p~a", quantity=1)).body == nothing_freed
     assert await reserved(service) == [0, 2]
 
-    assert (await service.release(new)).body["released"] == 2
+    # A client of 0.5.0 may cancel a booking by all the ids that it has had.
+    both = await service.post("release-all", {"releases": [old, {"reservation_id": new}]})
+    of_old, of_new = both.body["releases"]
+    assert of_old == nothing_freed
+    assert of_new["released"] == 2
+    assert "moved_to" not in of_new
     assert (await service.release(new)).body["released"] == 0
     assert "moved_to" not in (await look_up(service, new)).body
 
@@ -147,7 +152,10 @@ async def test_a_cancellation_that_races_a_move_frees_the_units_or_names_the_suc
     for _ in range(10):
         id = (await service.reserve("p")).body["reservation_id"]
         moved, released = await asyncio.gather(move(service, id, "q"), service.release(id))
-        assert sorted([moved.status, released.status]) == [200, 409]
         if moved.status == 200:
+            assert released.body["released"] == 0
             await service.release(released.body["moved_to"])
+        else:
+            assert moved.problem == "reservation-released"
+            assert released.body["released"] == 1
         assert await reserved(service) == [2, 0]

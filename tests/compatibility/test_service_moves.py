@@ -66,7 +66,10 @@ async def test_moves_and_their_keys_survive_a_deploy_from_0_5_0_and_a_rollback(t
         # The old node does not know the calls of that move, and must not make it again.
         assert (await move(second, "after"))["http"] == 422
         assert (await ask(second, f"reservations/{p}~after"))["status"] == "released"
-        assert (await ask(second, "release", {"reservation_id": f"{p}~after"}))["moved_to"] == after["reservation_id"]
+        cancellation = {"reservation_id": f"{p}~after"}
+        assert (await ask(first, "release", cancellation, "cancel"))["moved_to"] == after["reservation_id"]
+        assert (await ask(second, "release", cancellation, "cancel"))["released"] == 0
+        assert (await ask(second, "pools", {"pool_id": p, "closed": True}))["http"] == 200
         assert (await ask(second, "confirm", {"reservation_id": after["reservation_id"]}))["held"] == 2
         # It replays the past itself, whichever node owns the pool.
         present = await ask(second, f"pools/{p}")

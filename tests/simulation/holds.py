@@ -13,6 +13,7 @@ from unittest.mock import Mock, patch
 
 from aiohttp import StreamReader
 from aiohttp.test_utils import make_mocked_request
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from actorkit import ActorSystem, Rejected, SystemSettings, atomically
@@ -183,8 +184,12 @@ def _naming_successor(successor):
     return _wrapping(Pool, "_release", release)
 
 
-def _releasing_moved(release, state, *args, **options):
-    return release(replace(state, moved={}), *args, **options)
+def _releasing_without_successor(release, *args, **options):
+    return replace(release(*args, **options), moved_to=UNSET)
+
+
+def _changing_without_closed(change, *args):
+    return replace(change(*args), closed=UNSET)
 
 
 def _hiding_closed(describe, pool_id, state):
@@ -212,8 +217,9 @@ MUTATIONS = {
     "moved expiry": (_wrapping(domain, "terms_of_move", _without_expiry), "[model]"),
     "successor": (_naming_successor(None), "[model]"),
     "right successor": (_naming_successor("east~other"), "which was never granted"),
-    "release after a move": (_wrapping(domain, "release", _releasing_moved), "[model]"),
+    "release after a move": (_wrapping(Pool, "_release", _releasing_without_successor), "[model]"),
     "shown closing": (_wrapping(entity, "describe", _hiding_closed), "[model]"),
+    "answered closing": (_wrapping(Pool, "_change", _changing_without_closed), "[model]"),
     "key of a change": (_wrapping(changes, "_attempt_key", lambda *_: None), "[P3]"),
     "cursor": (_wrapping(Calls, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
 }

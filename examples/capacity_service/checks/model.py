@@ -264,8 +264,6 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
             return
     if operation.name == "reservation":
         yield _reservation(state, pool_id, part)
-    elif operation.name == "release" and known.moved_to is not None:
-        yield _rejection(state, "reservation-moved", **_shown_successor(known))
     elif operation.name == "release":
         yield _release(state, pool_id, part, operation.arguments[1], operation.invoked_us)
     elif operation.name == "confirm":
@@ -359,6 +357,7 @@ def _numbers(state: PoolSeen, pool_id: str) -> dict[str, Any]:
         "reserved": state.reserved,
         "remaining": state.remaining,
         "version": state.version,
+        "closed": state.closed or None,
     }
 
 
@@ -367,7 +366,7 @@ def _describe(state: PoolSeen, pool_id: str) -> _Answer:
         return _Answer(state, {}, "pool-not-found")
     *attributes, labels = state.attributes
     named = dict(zip(_ATTRIBUTES, [*attributes, dict(labels)], strict=True))
-    return _Answer(state, {**_numbers(state, pool_id), **named, "closed": state.closed or None})
+    return _Answer(state, {**_numbers(state, pool_id), **named})
 
 
 def _unknown(state: PoolSeen, part: str) -> _Answer:
@@ -393,6 +392,7 @@ def _release(state: PoolSeen, pool_id: str, part: str, quantity: int | None, sen
         "held": held,
         "remaining": after.remaining,
         "version": after.version,
+        **_shown_successor(known),
     }
     return _Answer(after, members)
 
