@@ -66,6 +66,8 @@ def dumped(value: Any) -> Any:
                 "this is a call, not its reply. Await it first. In atomically(...), no call can use another's reply: "
                 "use system.transact(...), which can read first"
             )
+        if callable(value):
+            raise TypeError("a method, a function or a class cannot be stored. Call it, and pass the result or reply")
         raise TypeError(f"a {cls.__name__} cannot be stored here. Declare its type in a model, or give its JSON form")
     try:
         return layout_of(cls).dump(value)

@@ -58,6 +58,15 @@ async def test_a_call_that_is_passed_as_an_argument_is_told_to_await_it(actor_sy
         unawaited.close()
 
 
+async def test_a_method_that_is_passed_as_an_argument_is_told_to_call_it(actor_system):
+    system = await actor_system(Wallet)
+    a, b = system.get(Wallet, "a"), system.get(Wallet, "b")
+    for uncalled in (a.balance, int, lambda: 1):
+        with pytest.raises(TypeError, match=r"Wallet.deposit: cents .*Call it") as raised:
+            b.deposit(uncalled)
+        assert "model" not in str(raised.value)
+
+
 async def test_a_late_transaction_is_logged_once_for_all_its_entities(actor_system):
     journal = FaultyJournal(MemoryJournal())
     system = await actor_system(Wallet, journal=journal)
