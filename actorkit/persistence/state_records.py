@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit.analysis.set_order import set_fields
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.journal.protocols import EventPage, NewEvent
 from actorkit.logs import here
@@ -76,6 +77,7 @@ class StateType(EntityType):
         self.record: type[Event] = EventMeta(cls.__name__, (Event,), {}, name=STATE_RECORD, version=version)
         super().__init__(cls, name, state, (), namespace)
         self.codec = _StateCodec(self.record, state, self.state_encoding)
+        self.has_sets = bool(set_fields(state))
         info: Any = info_of(state)
         self._field_types: dict[str, Any] = {each.encode_name: each.type for each in info.fields}
         try:
@@ -95,13 +97,11 @@ class StateType(EntityType):
 
     def around(self, invoke: Callable[..., Any], *, writes: bool) -> Callable[..., Any]:
         """Wrap a handler, so that a command stores its change, a query makes none, and a failure leaves none."""
-        encode = self.state_encoding.encode
-        decode = self.state_encoding.decode
 
         def run(actor: Any, *args: Any) -> Any:
             decision: Any = here.decision
             entity = decision.entity
-            before = encode(entity.state)
+            before, kept = self._lend(entity)
             newer_fields = entity.newer_fields
             # A deletion by an earlier call of the same transaction is not this handler's.
             actor.__emptied__ = b""
@@ -112,16 +112,36 @@ class StateType(EntityType):
                 elif self._store_if_needed(decision, before, actor.__emptied__):
                     return reply
             except BaseException:
-                entity.state = decode(before)
+                self._take_back(entity, before, kept)
                 entity.newer_fields = newer_fields
                 raise
             finally:
                 if not _OWN_ATTRIBUTES.issuperset(actor.__dict__):
                     _renew_instance(entity)
-            entity.state = decode(before)
+            self._take_back(entity, before, kept)
             return reply
 
         return run
+
+    def _lend(self, entity: Any) -> tuple[bytes, State | None]:
+        """Prepare for a user's method. Return the encoded state that it gets, and the original if it gets a copy.
+
+        Decoding may put a set's elements in another order each time. Two queries of one version would then give
+        different replies, which ``transact`` takes for a conflict. So methods get only copies of a state with sets.
+        """
+        encoding = self.state_encoding
+        kept = None
+        if self.has_sets:
+            kept = entity.state
+            entity.state = encoding.decode(encoding.encode(kept))
+        return encoding.encode(entity.state), kept
+
+    def _take_back(self, entity: Any, before: bytes, kept: State | None) -> None:
+        """Discard the state object that a method has seen."""
+        if kept is None:
+            entity.state = self.state_encoding.decode(before)
+        else:
+            entity.state = kept
 
     def _store_if_needed(self, decision: Decision, before: bytes, emptied: bytes) -> bool:
         """Add the state's record to a command that needs one. Return False if the journal has this state already.
@@ -235,12 +255,12 @@ class StateType(EntityType):
 
     def shown(self, entity: Any, view: Published[Any, Any]) -> Shown | None:
         """Run a ``@published`` method. If it changes the state, undo that and raise ``DeclarationError``."""
-        before = self.state_encoding.encode(entity.state)
+        before, kept = self._lend(entity)
         try:
             shown = view.shown(entity.actor)
             self._check_unchanged(entity.state, before, f"{self.cls.__qualname__}.{view.name}")
         finally:
-            entity.state = self.state_encoding.decode(before)
+            self._take_back(entity, before, kept)
             if not _OWN_ATTRIBUTES.issuperset(entity.actor.__dict__):
                 _renew_instance(entity)
         return shown

@@ -127,10 +127,14 @@ def participant_node(
     """Describes one entity of a transaction, with some of its ``events``. ``record`` may be another entity's."""
     first = next(iter(transaction.events[participant.entity]), record)
     metadata, described = decode_metadata(first.metadata), transaction.record
+    command = "+".join(participant.calls)
+    if not command and not transaction.summary.may_have_more:
+        # The record omits the reads of ``transact``.
+        command = "<read>"
     node = TraceNode(
         id=f"{first.stream}/{first.sequence}" if participant.status == "stored" else "",
         entity=participant.entity,
-        command="+".join(participant.calls),
+        command=command,
         via="transaction",
         time=time_of(first.time_us),
         context=metadata.context,

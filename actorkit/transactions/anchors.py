@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from hashlib import blake2b
+from inspect import unwrap
 from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
@@ -22,7 +23,7 @@ from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature, hints_of
 from actorkit.transactions.api import Item
 from actorkit.transactions.checks import RESULT, outcome_of
-from actorkit.transactions.function_run import Reply
+from actorkit.transactions.function_run import Reply, Transaction
 from actorkit.transactions.records import TransactionRecord
 
 _INDEXES: Final = b"@"
@@ -83,8 +84,11 @@ def _handler_of(function: Callable[..., Any]) -> Handler:
             "With an idempotency key, transact(...) needs a named function with type annotations, because the key is "
             "bound to its name and arguments. Pass the arguments to transact(...), not through a lambda or partial."
         )
-    returns = hints_of(name, function, {}).get("return")
-    signature = Signature(function.__module__, function, {}, returns=_without_replies(returns))
+    # A linter moves an import that only annotations use under ``if TYPE_CHECKING``.
+    defined = getattr(unwrap(function), "__globals__", {})
+    namespace = {cls.__name__: cls for cls in (Reply, Transaction) if cls.__name__ not in defined}
+    returns = hints_of(name, function, namespace).get("return")
+    signature = Signature(function.__module__, function, namespace, returns=_without_replies(returns))
     return Handler(COMMAND, signature, RESULT, None)
 
 

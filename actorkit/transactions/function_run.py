@@ -115,7 +115,7 @@ class FunctionRun:
         self.made: list[Call[Any]] = []
         """The commands that the function has created."""
         self.failure: CallError | None = None
-        """The error of a read that has not reached its query. It ends the transaction, even if it is caught."""
+        """The error of a read, unless it is a rejection. It ends the transaction, even if it is caught."""
 
     @property
     def reads(self) -> list[Read]:
@@ -182,12 +182,11 @@ class FunctionRun:
         if query not in self._reads:
             try:
                 record = await self._send([replace(item, expected=READ)])
-            except HandlerFailed:
-                # The query may have got its arguments from stale reads.
-                self._reads[query] = Read(replace(item, expected=UNMATCHED), b"", -1)
-                raise
             except CallError as error:
-                self.failure = error
+                if isinstance(error, HandlerFailed):
+                    # The query may have got its arguments from stale reads.
+                    self._reads[query] = Read(replace(item, expected=UNMATCHED), b"", -1)
+                self.failure = self.failure or error
                 raise
             outcome = msgspec.msgpack.decode(record.calls[0].reply, type=bytes)
             check = replace(item, expected=fingerprint(outcome))

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from actorkit.persistence.entity import Entity
+from actorkit.persistence.state_records import StateType
 from actorkit.persistence.undo_log import UndoLog
 
 _COPIED_MAX_BYTES: Final = 100_000
@@ -17,7 +18,7 @@ _COPIED_MAX_BYTES: Final = 100_000
 class Rollback:
     """An entity's version, and an undo log. Where such a log does not work, a small state is copied instead."""
 
-    __slots__ = ("_copy", "_entity", "_newer_fields", "_stored_at", "log", "version")
+    __slots__ = ("_copy", "_entity", "_newer_fields", "_state", "_stored_at", "log", "version")
 
     def __init__(self, entity: Entity, handlers: Sequence[str]) -> None:
         """Prepare for running these handlers. With none, only a recovery can undo events."""
@@ -27,8 +28,14 @@ class Rollback:
         self.log: UndoLog | None = None
         self._newer_fields = entity.newer_fields
         self._stored_at = entity.stored_at
-        if handlers and entity.entity_type.keeps_state:
-            self._copy = entity.entity_type.state_encoding.encode(entity.state)
+        self._state: object = None
+        entity_type = entity.entity_type
+        if isinstance(entity_type, StateType):
+            if entity_type.has_sets:
+                # No handler gets this object.
+                self._state = entity.state
+            elif handlers:
+                self._copy = entity_type.state_encoding.encode(entity.state)
         elif handlers:
             policy = entity.services.undo
             self.log = policy.begin(entity.entity_type, entity.state, handlers)
@@ -44,13 +51,10 @@ class Rollback:
         A handler that ``has_failed`` may have changed the state without an event. A complete log rules that out.
         """
         entity = self._entity
+        if entity.entity_type.keeps_state:
+            return self._restore_state()
         if entity.sequence == self.version and not has_failed:
             return True
-        if entity.entity_type.keeps_state and self._copy is not None:
-            entity.state = entity.entity_type.state_encoding.decode(self._copy)
-            entity.newer_fields = self._newer_fields
-            entity.stored_at = self._stored_at
-            return entity.go_back(entity.state, self.version)
         if self.log is not None and entity.undo(self.log, self.version):
             return True
         if self._copy is not None and not has_failed:
@@ -60,3 +64,18 @@ class Rollback:
                 if pickle.dumps(state, pickle.HIGHEST_PROTOCOL) == self._copy:
                     return entity.go_back(state, self.version)
         return False
+
+    def _restore_state(self) -> bool:
+        """Restore a ``StateActor``, whose failed handlers have been undone already."""
+        entity = self._entity
+        if entity.sequence == self.version:
+            return True
+        if self._state is not None:
+            entity.state = self._state
+        elif self._copy is not None:
+            entity.state = entity.entity_type.state_encoding.decode(self._copy)
+        else:
+            return False
+        entity.newer_fields = self._newer_fields
+        entity.stored_at = self._stored_at
+        return entity.go_back(entity.state, self.version)

@@ -11,13 +11,16 @@ So its errors are checked in the same way before the caller gets them.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from copy import deepcopy
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from actorkit._util.backoff import backoff_s
-from actorkit.errors import CallError, DeclarationError, Unavailable
+from actorkit.errors import CallError, DeclarationError, HandlerFailed, RecoveryFailed, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.commands import Method
@@ -25,6 +28,7 @@ from actorkit.persistence.failures import checked_rejection, unreadable_reply
 from actorkit.persistence.kinds import CHECKED_SNAPSHOT, CHECKED_TRANSACTION
 from actorkit.persistence.records import decode_outcome
 from actorkit.remoting.handshake import Since
+from actorkit.serialization.plain import ATOMS, Walk, is_plain
 from actorkit.transactions.anchors import Anchor, NotStored
 from actorkit.transactions.api import TRANSACTION_TYPE, Item, check_size
 from actorkit.transactions.checks import RESULT, Stale
@@ -79,7 +83,7 @@ class Transact:
         self._node = node
         self._get = get
         self._function = function
-        self._args = args
+        self._args = _copy_of(args)
         self._name = f"The transaction {getattr(function, '__name__', type(function).__name__)}"
         # The options of a method are checked by the same rules.
         method: Method[..., Any] = Method(node, PersistenceId(TRANSACTION_TYPE, ""), _WRITING, None, None)
@@ -95,10 +99,7 @@ class Transact:
 
     async def run(self) -> Any:
         """Run the function until its reads hold at the commit."""
-        older = self._node.owners_before(Since.CHECKED_READS)
-        if older:
-            why = f"these nodes run actorkit 0.5.0 or older, which cannot check its reads: {', '.join(older[:5])}"
-            raise Unavailable(self._name, f"{why}. Upgrade them first")
+        self._refuse_older_nodes()
         conflicts = 0
         while True:
             run = FunctionRun(self._get, self._node, self._send)
@@ -114,6 +115,12 @@ class Transact:
             conflicts += 1
             await self._back_off(conflicts, read, version)
 
+    def _refuse_older_nodes(self) -> None:
+        older = self._node.owners_before(Since.CHECKED_READS)
+        if older:
+            why = f"these nodes run actorkit 0.5.0 or older, which cannot check its reads: {', '.join(older[:5])}"
+            raise Unavailable(self._name, f"{why}. Upgrade them first")
+
     async def _run_function(self, run: FunctionRun) -> tuple[Any, Exception | None]:
         """Return the function's result, or its error."""
         result = None
@@ -121,7 +128,7 @@ class Transact:
         timeout = asyncio.timeout_at(self._deadline)
         try:
             async with timeout:
-                result = await self._function(Transaction(run), *self._args)
+                result = await self._function(Transaction(run), *_copy_of(self._args))
         except Exception as error:  # noqa: BLE001 - it may come from reads that never held together
             raised = error
         finally:
@@ -150,6 +157,11 @@ class Transact:
                 record = await self._send([*checks, *calls], self._key)
             except NotStored:
                 assert raised is not None
+            except (HandlerFailed, RecoveryFailed) as error:
+                if raised is not None or error.call_index is not None:
+                    raise
+                # This has ended the transaction at once, so later checks and the anchor have not been asked.
+                return await self._commit(run, reads, None, error)
             else:
                 if calls:
                     return self._result_in(record, run, result)
@@ -182,7 +194,13 @@ class Transact:
         if any(each.handler.kind.writes for each in items):
             handler = _WRITING
         pid = PersistenceId(TRANSACTION_TYPE, str(items[0].pid))
-        return await Call[TransactionRecord](self._node, pid, handler, tuple(items), key, left_s)
+        try:
+            return await Call[TransactionRecord](self._node, pid, handler, tuple(items), key, left_s)
+        except Unavailable as error:
+            if type(error) is Unavailable:
+                # A new client knows the members only after its first call.
+                self._refuse_older_nodes()
+            raise
 
     def _result_in(self, record: TransactionRecord, run: FunctionRun, result: Any) -> Any:
         """Return the result, or raise the stored rejection. With a key, the record may be that of another attempt."""
@@ -237,15 +255,25 @@ class Transact:
         await asyncio.sleep(pause_s)
 
 
+def _copy_of(args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Copy the containers and records in the arguments, so that no run sees what another has done to them."""
+    if ATOMS.issuperset(map(type, args)):
+        return args
+    if any(isinstance(each, Iterator | AsyncIterator) for each in args):
+        raise TypeError("transact(...) takes no iterator, because its function may run again. Pass a list instead.")
+    # Other objects, such as clients and references, stay as they are.
+    others = [group.objects for group in Walk(args, sys.maxsize).groups if not is_plain(group.cls)]
+    return deepcopy(args, {id(each): each for each in chain.from_iterable(others)})
+
+
 def _check_is_value(result: object) -> None:
     """Refuse a result that holds a call or a ``Reply``, which the caller would take for the reply."""
     if isinstance(result, Call):
         result.close()
         raise TypeError("The function has returned a call. Await the query, or return tx.reply_of(call).")
-    parts: Sequence[object] = ()
-    if isinstance(result, tuple | list):
-        parts = cast("Sequence[object]", result)
-    if any(isinstance(each, Call | Reply) for each in parts):
+    if isinstance(result, Reply) or type(result) in ATOMS:
+        return
+    if any(issubclass(group.cls, Call | Reply) for group in Walk(result, sys.maxsize).groups):
         raise TypeError("The function has returned a call or a Reply among other values. Return tx.replies_of(...).")
 
 

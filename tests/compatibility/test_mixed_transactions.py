@@ -1,5 +1,6 @@
 """Transactions and views between a real node of a release and the working tree, and after a rollback."""
 
+import asyncio
 import inspect
 from functools import partial
 from itertools import count
@@ -7,7 +8,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from actorkit import ActorSystem, IdempotencyKeyReused, Transaction, Unavailable, writes
+from actorkit import ActorSystem, Client, IdempotencyKeyReused, Transaction, Unavailable, writes
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows
@@ -87,6 +88,11 @@ async def halve(tx: Transaction, payer: str, payee: str) -> int:
     return half
 
 
+def halve_from_a_new_client(url, payer):
+    with Client(url) as client:
+        return client.transact(halve, payer, "b")
+
+
 @pytest.mark.timeout(300)
 async def test_transact_is_refused_beside_0_5_0_which_reads_its_records_after_a_rollback(tmp_path, monkeypatch):
     url = f"sqlite:///{tmp_path}/tills.db"
@@ -99,6 +105,8 @@ async def test_transact_is_refused_beside_0_5_0_which_reads_its_records_after_a_
             await until(lambda: len(system.region.served_shards) == 1)
             with pytest.raises(Unavailable, match=r"these nodes run actorkit 0\.5\.0 or older"):
                 await keyed()
+            with pytest.raises(Unavailable, match=r"these nodes run actorkit 0\.5\.0 or older"):
+                await asyncio.to_thread(halve_from_a_new_client, url, id_on(system, "f", new=False))
             # A node may join after that check. It must then refuse the hop, and not ignore its reads.
             monkeypatch.setattr(system.region, "owners_before", lambda protocol: [])
             payer = id_on(system, "d", new=True)

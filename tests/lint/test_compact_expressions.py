@@ -27,7 +27,7 @@ COUNTS_MAX = {
     "actorkit/_util": 28,
     "actorkit/actor": 14,
     "actorkit/analysis": 11,
-    "actorkit/cli": 127,
+    "actorkit/cli": 126,
     "actorkit/client": 10,
     "actorkit/cluster": 12,
     "actorkit/console": 167,

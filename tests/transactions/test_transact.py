@@ -22,6 +22,7 @@ from actorkit import (
     atomically,
     command,
     inject,
+    published,
     query,
     step,
     step_key,
@@ -30,6 +31,7 @@ from actorkit import (
     writes,
 )
 from actorkit.errors import DeclarationError
+from actorkit.persistence.entity import Entity
 from actorkit.testing import ActorSystems
 from actorkit.transactions.verifying import verify_journal
 from actorkit.write_tokens import _decode
@@ -68,9 +70,45 @@ class PriceList(StateActor[Prices], name="transactions.PriceList"):
         return next(TICKS)
 
 
+class Seats(State):
+    taken: set[int] = set()  # noqa: RUF012 - msgspec copies it
+
+
+class Hall(StateActor[Seats], name="transactions.Hall"):
+    @command
+    def take(self, seat: int) -> None:
+        if seat in self.state.taken:
+            raise NotYet
+        self.state.taken.add(seat)
+
+    @command
+    def do_nothing(self) -> int:
+        return self.version
+
+    @query
+    def taken(self) -> list[int]:
+        return list(self.state.taken)
+
+
+class Sales(State):
+    count: int = 1
+
+
+class Average(StateActor[Sales], name="transactions.Average"):
+    @command
+    def set(self, count: int) -> None:
+        self.state.count = count
+
+    @published
+    def mean(self) -> float:
+        return 10 / self.state.count
+
+
 @pytest.fixture
 async def system():
-    async with ActorSystem("memory://", entities=[Wallet, PriceList], shards=8, operations="") as started:
+    async with ActorSystem(
+        "memory://", entities=[Wallet, PriceList, Hall, Average], shards=8, operations=""
+    ) as started:
         yield started
 
 
@@ -195,6 +233,102 @@ async def test_nothing_that_comes_from_a_torn_read_reaches_the_caller(system, ha
         return cents
 
     assert await keyed(system, total, key=key) == 5
+
+
+async def test_a_view_that_fails_after_a_torn_read_does_not_reach_the_caller(system):
+    a, b = system.get(Wallet, "a"), system.get(Wallet, "b")
+    await a.deposit(5)
+    transfers = [atomically(a.withdraw(5), b.deposit(5))]
+
+    async def total(tx):
+        cents = await tx.get(Wallet, "b").balance()
+        if transfers:
+            await transfers.pop()
+        cents += await tx.get(Wallet, "a").balance()
+        tx.add(tx.get(Average, "x").set(cents))
+        return cents
+
+    async def empty(tx: Transaction) -> int:
+        cents = await tx.get(Wallet, "b").balance()
+        tx.add(tx.get(Average, f"for-{cents}").set(cents), tx.get(Wallet, "b").withdraw(cents))
+        return cents
+
+    assert await system.transact(total) == 5
+    for _ in range(2):
+        assert await keyed(system, empty, anchor="b") == 5
+    with pytest.raises(HandlerFailed, match="ZeroDivisionError"):
+        await keyed(system, empty, anchor="b", key="another")
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_each_run_gets_the_arguments_as_they_were_passed(system, key):
+    changes = [system.get(Wallet, "rate").deposit(6)]
+
+    async def pay_all(tx: Transaction, payees: list[str], bill: Bill) -> None:
+        bill.cents += await tx.get(Wallet, "rate").balance()
+        if changes:
+            await changes.pop()
+        while payees:
+            tx.add(tx.get(Wallet, payees.pop()).deposit(bill.cents))
+        bill.cents = 0
+
+    await keyed(system, pay_all, ["a", "b"], Bill(1), key=key)
+    assert await balances(system, "a", "b") == [7, 7]
+    with pytest.raises(TypeError, match="takes no iterator"):
+        await keyed(system, pay_all, iter("ab"), Bill(1), key=key)
+
+
+async def test_an_argument_that_is_not_data_is_passed_as_it_is(system):
+    async def give_back(tx, things):
+        return things
+
+    lock = asyncio.Lock()
+    found = await system.transact(give_back, [lock, system])
+    assert found == [lock, system]
+
+
+async def test_the_order_of_a_set_stays_until_its_state_changes(system):
+    hall = system.get(Hall, "a")
+    # These share a slot of the set's table, so each copy of a copy has another order.
+    for seat in (7, 15, 23):
+        await hall.take(seat)
+    runs = []
+
+    async def count_seats(tx):
+        runs.append(await tx.get(Hall, "a").taken())
+        with pytest.raises(NotYet):
+            await hall.take(7)
+        with pytest.raises(TooLittle):
+            await atomically(hall.take(1), system.get(Wallet, "poor").withdraw(1))
+        assert await hall.do_nothing() == 3
+        tx.add(tx.get(Wallet, "a").deposit(len(runs[-1])))
+
+    for _ in range(3):
+        await system.transact(count_seats)
+    assert runs == [runs[0]] * 3
+    assert await balances(system, "a") == [9]
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_a_failed_query_ends_the_transaction_even_if_it_is_caught(system, key):
+    async def guess(tx: Transaction) -> int:
+        try:
+            return await tx.get(PriceList, "a").unguarded("tea")
+        except HandlerFailed:
+            return 0
+
+    with pytest.raises(HandlerFailed, match="KeyError"):
+        await keyed(system, guess, key=key)
+
+
+async def test_a_failed_query_does_not_make_a_state_actor_recover(system, monkeypatch):
+    prices = system.get(PriceList, "a")
+    await prices.set("tea", 1)
+    await system.get(Wallet, "a").deposit(1)
+    monkeypatch.setattr(Entity, "restore", lambda *_, **__: pytest.fail("The entity was recovered."))
+    with pytest.raises(HandlerFailed, match="KeyError"):
+        await atomically(prices.unguarded("milk"), system.get(Wallet, "a").balance())
+    assert await prices.price("tea") == 1
 
 
 async def test_an_error_with_current_reads_reaches_the_caller_and_nothing_takes_effect(system):
@@ -446,6 +580,14 @@ async def returns_two_replies(tx):
     return tx.reply_of(tx.get(Wallet, "b").deposit(1)), 1
 
 
+async def returns_a_reply_in_a_dict(tx):
+    return {"left": [tx.reply_of(tx.get(Wallet, "b").deposit(1))]}
+
+
+async def drops_a_command_with_options(tx):
+    tx.get(Wallet, "b").deposit.options(deadline_s=1)(1)
+
+
 async def branches_on_a_reply(tx):
     return bool(tx.reply_of(tx.get(Wallet, "b").deposit(1)))
 
@@ -469,6 +611,8 @@ MISTAKES = {
     reads_its_own_write: "would not see the command",
     returns_a_call: "return tx.reply_of",
     returns_two_replies: "Return tx.replies_of",
+    returns_a_reply_in_a_dict: "Return tx.replies_of",
+    drops_a_command_with_options: "Wallet/b.deposit was created but never added",
     branches_on_a_reply: "no value before the commit",
     gives_options: "options of its own",
     adds_a_list: r"Unpack it: tx.add\(\*calls\)",
@@ -501,6 +645,13 @@ async def test_a_key_needs_an_anchor_and_a_function_with_a_name_and_types(system
     with pytest.raises(TypeError, match=r"the result of .*lies"):
         await keyed(system, lies)
     assert await balances(system, "a") == [0]
+
+
+async def test_the_types_of_transact_need_no_import_at_run_time(system):
+    module = {"Wallet": Wallet, "__name__": "shop"}
+    source = "async def pay(tx: 'Transaction') -> 'Reply[int]': return tx.reply_of(tx.get(Wallet, 'a').deposit(2))"
+    exec(source, module)
+    assert await keyed(system, module["pay"]) == 2
 
 
 async def test_a_transaction_is_not_used_after_its_function_has_returned(system):
