@@ -117,6 +117,41 @@ class Call(CoroutineLike[R]):
     ``await``, tasks and ``gather`` treat it as a coroutine.
     """
 
+    # Without slots, CPython gives an object with 30 attributes a dict of its own, which slows every call.
+    __slots__ = (
+        "__weakref__",
+        "_on_unsent",
+        "_steps",
+        "age_s",
+        "args",
+        "attempt",
+        "begun_s",
+        "bucket",
+        "callers",
+        "command_id",
+        "context",
+        "deadline",
+        "deadline_s",
+        "error_class",
+        "fence",
+        "future",
+        "handler",
+        "has_reply",
+        "in_doubt",
+        "is_awaited",
+        "is_checked",
+        "is_new_work",
+        "key",
+        "order",
+        "pid",
+        "progress",
+        "remote",
+        "run_seed",
+        "target",
+        "trace",
+        "waited_for",
+    )
+
     future: asyncio.Future[Any]
     bucket: Bucket
     """The group in which ``Deadlines`` tracks this call until it ends or expires. Similar deadlines share a group."""
