@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.environments import BUILD, ROOT, NotInstalled, conda_forge
+from bench.compare.environments import BUILD, ROOT, NotInstalled, compiled_python, conda_forge, has_compiler
 from bench.compare.job_systems import SYSTEMS
 from bench.compare.jobs import measure_jobs
 from bench.compare.large import measure_large
@@ -46,6 +46,8 @@ def _install(part: str) -> None:
         for system in SYSTEMS:
             interpreter(system.environment)
         return
+    if part == SERVICE and has_compiler():
+        compiled_python()
     if part in (SERVICE, LARGE, REPORT, TRANSFERS):
         interpreter("actorkit")
         return

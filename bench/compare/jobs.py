@@ -16,6 +16,7 @@ from typing import Any
 from bench.compare.job_deployment import Deployment
 from bench.compare.job_systems import ISOLATED, SHARED, SYSTEMS, JobSystem, Settings
 from bench.compare.peers import interpreter
+from bench.compare.plans import ROUND_S
 from bench.compare.processes import PeerFailed, Postgres, kill_with_descendants
 from bench.compare.schedule import percentile
 
@@ -32,7 +33,7 @@ class Plan:
     trial_s: float = 1.5
     """0 skips the trials."""
     rounds: int = 5
-    round_s: float = 3.0
+    round_s: float = ROUND_S
     latency_jobs: int = 200
     idle_s: float = 2.0
     backlog: int = 100_000

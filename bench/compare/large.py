@@ -14,7 +14,7 @@ from bench.compare.plans import CHECKPOINT_TIMEOUT, WARM_STREAMS, Load, Plan
 from bench.compare.processes import PeerFailed, Postgres
 from bench.compare.subject import Rounds, running
 
-PLAN = Plan(warm_up_calls=WARM_STREAMS * 11 // 10, lead_in_s=2.0, rounds=5, round_s=3.2)
+PLAN = Plan(warm_up_calls=WARM_STREAMS * 11 // 10, lead_in_s=2.0, rounds=5)
 """The warm-up picks some entities twice, so it needs a tenth more calls."""
 
 

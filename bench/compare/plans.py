@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from bench.compare.peers import Peer, compiled_side
+from bench.compare.peers import Peer
 from bench.compare.schedule import ENTITIES
 
 CHECKPOINT_TIMEOUT = "30s"
 """PostgreSQL's minimum. The rounds of every part last longer."""
+ROUND_S = 5.0
+"""The shortest round of any part. In a shorter one, a single stall or checkpoint can decide the rate."""
 WARM_COMMANDS = 1_050 * ENTITIES
 """Takes every entity past ``snapshot_every_events``."""
 WARM_STREAMS = 102_000
@@ -39,10 +41,10 @@ class Plan:
     lead_in_s: float = 0.5
     """Each load runs for this long before it is measured."""
     rounds: int = 3
-    round_s: float = 1.5
+    round_s: float = ROUND_S
     capacity_s: float = 2.0
     light_rounds: int = 6
-    light_round_s: float = 2.5
+    light_round_s: float = ROUND_S
     load_s: float = 3.0
     kills: int = 3
     timeout_s: float = 20.0
@@ -55,12 +57,11 @@ class Plan:
 
 
 _HTTP = Plan(in_flight=128, round_s=5.5)
-_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5, round_s=5.5, light_round_s=5.0)
+_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5, round_s=5.5)
 _PLANS = {
-    "actorkit": Plan(warm_up_calls=WARM_COMMANDS, round_s=2.75),
+    "actorkit": Plan(warm_up_calls=WARM_COMMANDS),
     # The JIT compiler needs the long warm-up, and time to adapt to each load.
-    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0, rounds=5, round_s=2.0),
-    "casty": Plan(round_s=2.75),
+    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0, rounds=5),
     "fastapi-actorkit": replace(_HTTP, warm_up_calls=WARM_COMMANDS, rounds=6),
     "fastapi-row-locks": _HTTP,
     "actorkit-workflows": replace(_WORKFLOWS, warm_up_calls=WARM_STREAMS, rounds=6),
@@ -71,8 +72,6 @@ _PLANS = {
 
 def plan_for(peer: Peer, *, quick: bool) -> Plan:
     plan = _PLANS.get(peer.name, Plan())
-    if peer.is_ours and compiled_side(peer):
-        plan = replace(plan, round_s=round(plan.round_s / 2, 1))  # The two forms share the time.
     return plan.quick() if quick else plan
 
 

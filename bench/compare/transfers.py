@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.compare.peers import interpreter
-from bench.compare.plans import CHECKPOINT_TIMEOUT
+from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S
 from bench.compare.processes import PeerFailed, Postgres, RunningProgram
 from bench.compare.programs.bank import ACCOUNTS, ALL, OPENING_CENTS
 
@@ -69,7 +69,7 @@ class Plan:
     """After each start of the processes. Nearly all accounts load their key filters in this time."""
     trial_s: float = 2.0
     rounds: int = 5
-    round_s: float = 3.5
+    round_s: float = ROUND_S
     """The whole measurement lasts long enough for several passes of autovacuum and many checkpoints."""
 
 

@@ -196,14 +196,17 @@ def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
     sides = {
         "sql": side(200, 400, connections=16),
         "grouped": side(600, 1600, database_us=25, writers=1),
+        "compiled": side(400, 1000, database_us=50),
         "one": side(300, 800, database_us=50),
         "three": side(100, 200),
         "three-hinted": side(200, 400),
         "grouped-batches": side(1000, 1000, writers=2),
         "one-batches": side(2000, 2000),
+        "compiled-batches": side(3000, 3000),
     }
     loads = {load: {"sides": {name: sides[name] for name in SIDES if SIDES[name].runs(load)}} for load in LOADS}
     loads["hot"]["sides"]["three"] = side(400, 400)
+    loads["hot"]["sides"]["sql"] = side(200, 400, processes=2)
     distances = {"loopback": {"round_trip_ms": 2.2, "loads": loads}}
     stored = json.loads(RESULTS.read_text())["actorkit"]
     service = stored | {"plan": asdict(Plan()), "distances": distances, "verified": 1234}
@@ -214,15 +217,20 @@ def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
     for page in (text, (tmp_path / README).read_text()):
         assert "| actorkit, three nodes | 150 | 200 | 400 | 150 |" in page
         assert "| actorkit, one node, batches of 16 | 2,000 | 200 | 2,000 |  |" in page
+        assert "| actorkit, one node, compiled | 700 | 50 | 700 | 700 |" in page
+        assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 200 | 3,000 |  |" in page
+        assert "| SQL, one statement each | 300 | 200 | 300 (2 processes) | 300 |" in page
         assert "group commit, one node has **0.50** times the rate and needs **2.00** times the database CPU" in page
     ratios = "300 ÷ 200 = **1.50** (1.50 to 2.00) | 300 ÷ 600 = **0.50** (0.50 to 0.50)"
     assert f"| 550 (300 to 800) | 50.0 (50.0 to 50.0) | 100 + 400 + 300 | {ratios} |" in text
     assert "| 2,000 ÷ 1,000 = **2.00**" in text, "batches are compared with batches"
+    assert "| 3,000 ÷ 1,000 = **3.00**" in text
+    assert "faster than one node, compiled" not in text, "that table is about pure Python"
     assert "an empty query took 2.20 ms" in text
     lost = "many pools, database on loopback; nine reads per write, database on loopback"
     assert f"| SQL, one statement each | faster than three nodes ({lost}) |" in text
     assert "| SQL with group commit | faster than one node (every load), " in text
     assert "| SQL with group commit, batches of 16 | nothing |" in text
     method = (tmp_path / METHOD_PAGE).read_text()
-    assert "| `connections=16` / `writers=1` | 3 | 50% / 50% | 2 / 2 / 2 / 2 / 2 |" in method
+    assert "| `connections=16` / `writers=1` | 3 | 50% / 50% | 2 / 2 / 2 / 2 / 2 / 2 |" in method
     assert "**The capacity service** has not been measured." in write_page({}, tmp_path).read_text()

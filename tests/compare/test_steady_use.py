@@ -12,14 +12,16 @@ from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.transactions.verifying import verify_journal
+from bench.compare import jobs, large, transfers
 from bench.compare.driver import Driver
 from bench.compare.filling import EVENTS_EACH, fill
-from bench.compare.peers import BY_NAME
-from bench.compare.plans import WARM_COMMANDS, WARM_STREAMS, Load, Plan
+from bench.compare.peers import BY_NAME, PEERS
+from bench.compare.plans import WARM_COMMANDS, WARM_STREAMS, Load, Plan, plan_for
 from bench.compare.processes import PeerFailed
 from bench.compare.programs.actorkit_commands import Stock
 from bench.compare.programs.harness import STOCK
 from bench.compare.schedule import ENTITIES
+from bench.compare.service.measuring import PUBLISHED
 from bench.compare.service.measuring import Plan as ServicePlan
 from bench.compare.subject import Rounds, Subject, running
 
@@ -30,6 +32,12 @@ def test_the_warm_up_exceeds_the_default_limits():
     assert PersistenceSettings().snapshot_every_events * ENTITIES < WARM_COMMANDS
     assert max(PostgresSettings().streams_cached_max, ShardingSettings().entities_max) < WARM_STREAMS
     assert ServicePlan().warm_up_each > LOAD_AFTER_LOOK_UPS
+
+
+def test_every_published_round_lasts_at_least_five_seconds():
+    plans = [plan_for(peer, quick=False) for peer in PEERS]
+    assert min(plan.round_s for plan in (*plans, PUBLISHED, large.PLAN, jobs.Plan(), transfers.Plan())) >= 5
+    assert min(plan.light_round_s for plan in plans) >= 5
 
 
 def test_the_rounds_at_light_load_alternate():

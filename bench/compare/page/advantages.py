@@ -21,7 +21,7 @@ from bench.compare.page.cells import (
 )
 from bench.compare.page.service import cases
 from bench.compare.peers import PEERS, Peer, baseline_of
-from bench.compare.service.sides import SIDES
+from bench.compare.service.sides import PURE_SIDES, SIDES
 
 
 def _measured_advantages(result: Result, ours: Result | None) -> Iterator[str]:
@@ -53,7 +53,8 @@ def _service_rows(result: Result) -> Iterator[list[str]]:
 
 
 def _service_wins(result: Result, peer: str) -> Iterator[str]:
-    for name, side in SIDES.items():
+    for name in PURE_SIDES:
+        side = SIDES[name]
         pairs = {title: service_pairs(case, name, peer) for title, case in cases(result)}
         ratios = {title: ratio(median_pair(own)) for title, own in pairs.items() if own}
         won = [title for title, value in ratios.items() if value < 1]

@@ -47,7 +47,7 @@ METHOD = """\
 - **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
   settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
 - **Pure and compiled.** actorkit runs as pure Python unless a figure says compiled. On a machine with a C compiler, the
-  compiled wheel joins the rounds of actorkit, Pekko and DBOS, in a process and a database of its own.
+  compiled wheel joins the rounds of the service, actorkit, Pekko and DBOS, in a process and a database of its own.
 - **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds
   alternate with rounds of actorkit on the same server. Each ratio is that of the median pair of rounds, or of the lower
   one if two are in the middle. actorkit's own row has separate rounds, so dividing two rows can give a very different

@@ -14,7 +14,8 @@ DISTANCES = {"loopback": "database on loopback", "2ms": "database 2 ms away"}
 
 INTRODUCTION = """\
 [The capacity service](../examples/capacity_service/README.md) sells units of pools over HTTP, and never oversells. It
-runs with its default settings, on one node and on three. Its two peers are the same service in aiohttp and asyncpg,
+runs with its default settings, on one node and on three. One node also runs on [the compiled wheel](how-to/compile.md).
+The two peers are the same service in aiohttp and asyncpg,
 without actorkit. [The first](../bench/compare/programs/sql_service.py) runs one SQL statement for each reservation.
 [The second](../bench/compare/programs/group_commit_service.py) has its own group commit: all waiting reservations share
 one statement. Each peer runs with the numbers of processes and connections that were fastest under each load.
@@ -121,7 +122,11 @@ def headline(result: Result) -> Iterator[str]:
     def cell(load: str, side: str, name: str) -> str:
         if side not in loads[load]["sides"]:
             return ""
-        return f"{_middle(loads[load], side, name):,.0f}"
+        figure = f"{_middle(loads[load], side, name):,.0f}"
+        processes = loads[load]["sides"][side]["settings"].get("processes", 1)
+        if name == "per_second" and processes > 1:
+            return f"{figure} ({processes} processes)"
+        return figure
 
     columns = {
         f"reservations/s in {result['plan']['pools']:,} pools": ("many", "per_second"),
@@ -136,7 +141,9 @@ def headline(result: Result) -> Iterator[str]:
     yield table(["", *columns], rows)
     yield (
         "These are the medians of {rounds} interleaved rounds in one run of actorkit {release} ({commit}), with "
-        "PostgreSQL {server_version} on the same {cores} cores of {processor}. In {pools:,} pools:"
+        "PostgreSQL {server_version} on the same {cores} cores of {processor}. A node is one process, and runs pure "
+        "Python unless its row says compiled. An SQL service has one process, or two where that was faster. "
+        "In {pools:,} pools:"
     ).format_map(result["plan"] | result["machine"] | result["postgres"])
     yield "\n".join(f"- {sentence}" for sentence in _against_peers(loads["many"]))
 

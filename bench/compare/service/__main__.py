@@ -1,4 +1,7 @@
-"""Prints some figures of the service's comparison, with this interpreter, and the process ids for a profiler."""
+"""Prints some figures of the service's comparison, with this interpreter, and the process ids for a profiler.
+
+The compiled sides have the interpreter of ``make compare``, so compare them with the pure ones only there.
+"""
 
 from __future__ import annotations
 

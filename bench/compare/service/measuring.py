@@ -5,19 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from bench.compare.environments import has_compiler
 from bench.compare.peers import interpreter
-from bench.compare.plans import CHECKPOINT_TIMEOUT
+from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S
 from bench.compare.processes import Postgres, cpu_s_by_pid
 from bench.compare.service.client import Played
-from bench.compare.service.deployments import Deployment, GroupCommitService, Nodes, SqlService
+from bench.compare.service.deployments import CompiledNodes, Deployment, GroupCommitService, Nodes, SqlService
 from bench.compare.service.distance import DELAYS_MS, Way, way_to
 from bench.compare.service.loads import LOADS, requests_of, reservation
-from bench.compare.service.sides import PROCESSES, SIDES
+from bench.compare.service.sides import PROCESSES, PURE_SIDES, SIDES
 
 FINALISTS = 3
 COSTS = "service", "server", "proxy", "client"
@@ -38,7 +39,7 @@ class Plan:
     rounds: int = 5
     distant_rounds: int = 3
     """The rounds with a delay before the database."""
-    round_s: float = 1.5
+    round_s: float = ROUND_S
     distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
     distant_loads: tuple[str, ...] = tuple(LOADS)
@@ -59,6 +60,8 @@ class Measurement:
         place = plan.pools, python, postgres, directory
         self._peers = {"sql": SqlService(max(PROCESSES), *place), "grouped": GroupCommitService(max(PROCESSES), *place)}
         deployments = {**self._peers, "one": Nodes(1, *place), "three": Nodes(3, *place)}
+        if any(SIDES[side].is_compiled for side in plan.sides):
+            deployments["compiled"] = CompiledNodes(1, *place)
         self._sides: dict[str, Deployment] = {side: deployments[SIDES[side].deployment] for side in plan.sides}
         self._deployments = list(dict.fromkeys(self._sides.values()))
 
@@ -190,6 +193,8 @@ class Measurement:
 
 
 def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
+    if not has_compiler():
+        plan = replace(plan, sides=tuple(side for side in plan.sides if side in PURE_SIDES))
     with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400") as postgres:
         return Measurement(plan, python, postgres, directory).run() | {"postgres": postgres.settings()}
 

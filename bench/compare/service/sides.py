@@ -32,6 +32,10 @@ class Side:
     batch: int = 1
     """The reservations in one request."""
 
+    @property
+    def is_compiled(self) -> bool:
+        return self.deployment == "compiled"
+
     def runs(self, load: str) -> bool:
         """Reads have no batch route."""
         return self.batch == 1 or load != "reads"
@@ -41,6 +45,7 @@ SIDES = {
     "sql": Side("SQL, one statement each", "sql", _STATEMENT_SETTINGS),
     "grouped": Side("SQL with group commit", "grouped", _GROUP_COMMIT_SETTINGS),
     "one": Side("actorkit, one node", "one", rivals=("sql", "grouped")),
+    "compiled": Side("actorkit, one node, compiled", "compiled", rivals=("sql", "grouped")),
     "three": Side("actorkit, three nodes", "three", rivals=("sql", "grouped")),
     "three-hinted": Side(
         "actorkit, three nodes, with the owner hint", "three", rivals=("sql", "grouped"), follows_hints=True
@@ -51,4 +56,9 @@ SIDES = {
     "one-batches": Side(
         f"actorkit, one node, batches of {BATCH}", "one", rivals=("sql", "grouped-batches"), batch=BATCH
     ),
+    "compiled-batches": Side(
+        f"actorkit, one node, compiled, batches of {BATCH}", "compiled", rivals=("sql", "grouped-batches"), batch=BATCH
+    ),
 }
+PURE_SIDES = tuple(name for name, side in SIDES.items() if not side.is_compiled)
+"""The sides that need no C compiler."""
