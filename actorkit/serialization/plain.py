@@ -18,9 +18,10 @@ import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta, timezone
-from decimal import Decimal
+from decimal import Decimal, DecimalTuple
 from enum import Enum
 from functools import lru_cache, partialmethod, singledispatchmethod
+from inspect import getattr_static
 from itertools import chain, islice, repeat
 from operator import methodcaller
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, NoneType
@@ -44,7 +45,7 @@ _MODULES_OF_ATOMS: Final = ("fractions", "ipaddress", "pathlib", "pydantic.", "p
 _STATELESS_DESCRIPTORS: Final = (
     *(FunctionType, property, staticmethod, classmethod, partialmethod, singledispatchmethod),
     *(MemberDescriptorType, GetSetDescriptorType, type(str.join), type(object.__init__)),
-    type(vars(NamedTuple("Pair", [("first", int)]))["first"]),
+    type(getattr_static(DecimalTuple, "sign")),  # a field of a named tuple
 )
 _BOOKKEEPING: Final = frozenset({"__orig_class__", "_attrs_cached_hash"})
 _values: Final = methodcaller("values")

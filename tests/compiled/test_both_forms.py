@@ -15,10 +15,13 @@ import sys
 import tomllib
 import traceback
 from collections.abc import Coroutine
+from datetime import datetime
 from fractions import Fraction
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -33,17 +36,23 @@ from actorkit import (
     SystemSettings,
     applies,
     atomically,
+    by_range,
     command,
+    published,
     query,
 )
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
+from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.plain import Walk
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import given
 from tests.compatibility.inventory import PUBLIC_MODULES
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -64,6 +73,10 @@ class Level(State):
     @applies(Poured)
     def poured(self, event: Poured) -> None:
         self.litres += event.litres
+
+
+class Gauge(msgspec.Struct, frozen=True):
+    litres: int
 
 
 class Tank(PersistentActor[Level, Poured]):
@@ -89,6 +102,10 @@ class Tank(PersistentActor[Level, Poured]):
     @query
     def level(self) -> int:
         return self.state.litres
+
+    @published(version=enum.IntEnum("Version", ["first", "second"]).second, indexes=[by_range("litres")])
+    def gauge(self) -> Gauge:
+        return Gauge(self.state.litres)
 
 
 @pytest.fixture
@@ -160,6 +177,7 @@ def with_numbers(settings, convert):
 async def test_numbers_of_other_classes_work_as_settings_and_options(convert):
     """https://github.com/cenobites/flask-jsonrpc/issues/577: compiled code enforces its annotations."""
     classes = {"persistence": PersistenceSettings, "sharding": ShardingSettings, "writer": WriterSettings}
+    classes["readmodel"] = ReadModelSettings
     settings = {name: with_numbers(cls(), convert) for name, cls in classes.items()}
     key = enum.StrEnum("Key", ["first"]).first
     async with ActorSystem(
@@ -173,6 +191,66 @@ async def test_infinity_works_as_a_limit():
     settings = SystemSettings(persistence=PersistenceSettings(calls_max=math.inf))
     async with ActorSystem("memory://", settings=settings) as system:
         assert await asyncio.gather(*(system.get(Tank, "a").pour(1) for _ in range(2))) == [1, 2]
+
+
+async def test_a_view_takes_ids_versions_and_limits_of_other_classes():
+    id = enum.StrEnum("Id", ["a"]).a
+    async with ActorSystem("memory://") as system:
+        view = system.view(Tank.gauge)
+        waiting = asyncio.create_task(view.wait_for(id, version=Fraction(1), deadline_s=30))
+        await asyncio.sleep(0)
+        await system.get(Tank, id).pour(2)
+        await waiting
+        assert view.find(limit=math.inf, ids={id}, where=Mock()).entries == {"a": (Gauge(2), 1)}
+        assert not view.scan(bool, limit=math.inf).truncated
+        with pytest.raises(TimeoutError, match=r"version 1\.5"):
+            await view.wait_for(id, version=1.5, deadline_s=0.01)
+        with pytest.raises(TimeoutError, match="no event of 7"):
+            await view.wait_for(7, version=1, deadline_s=0.01)
+
+
+@pytest.mark.parametrize("buffer", [bytearray, memoryview])
+async def test_a_custom_store_may_return_fingerprints_in_any_buffer(buffer):
+    class Store(MemoryJournal):
+        async def read_starts(self, *args, **kwargs):
+            starts = await super().read_starts(*args, **kwargs)
+            return [msgspec.structs.replace(start, fingerprints=None) for start in starts]
+
+        async def read_fingerprints(self, *args, **kwargs):
+            pages = await super().read_fingerprints(*args, **kwargs)
+            loaded.extend(pages)
+            return [page._replace(fingerprints=buffer(page.fingerprints)) for page in pages]
+
+    async def pour_with_each_key(system):
+        pour = system.get(Tank, "a").pour
+        return [await pour.options(idempotency_key=str(key))(1) for key in range(2 * LOAD_AFTER_LOOK_UPS)]
+
+    loaded = []
+    store = Store()
+    async with ActorSystem(store) as system:
+        replies = await pour_with_each_key(system)
+    async with ActorSystem(store) as system:
+        assert await pour_with_each_key(system) == replies
+        await until(lambda: loaded)
+        assert await pour_with_each_key(system) == replies
+        assert system.region.services.memory.keys_bytes > 0
+
+
+@pytest.mark.parametrize("buffer", [bytes, bytearray, memoryview, msgspec.Raw])
+def test_a_time_zone_is_decoded_from_any_buffer(buffer):
+    encoding = Encoding(dict[str, datetime], "")
+    value = {"noon": datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Europe/Paris"))}
+    assert encoding.decode(buffer(encoding.encode(value)))["noon"].tzinfo == ZoneInfo("Europe/Paris")
+
+
+def test_a_state_may_hold_mocks_and_subclasses_of_builtins():
+    @dataclasses.dataclass
+    class Record:
+        items: list
+
+    values = [Mock(), Mock(spec=dict), *(type("Derived", (base,), {})() for base in (str, int, dict, list, tuple))]
+    for value in values:
+        assert "items[...] is a " in Walk(Record([value]), 100).find_unknown()
 
 
 async def test_a_custom_store_may_return_its_results_as_a_tuple():
