@@ -877,7 +877,7 @@ class ActorSystem:
         check_loop(self.loop, "this ActorSystem")
 
     def _check_not_forked(self) -> None:
-        if self._life.phase is Phase.RUNNING and self._process is not this_process():
+        if self._process is not this_process() and self._life.phase is Phase.RUNNING:
             raise ConfigurationError(_FORKED)
 
     def _check_started(self, *, reads: bool = False) -> None:

@@ -247,19 +247,20 @@ class Decision:
     def run(self, actor: Any) -> None:
         """Run the handler, and store its result in ``reply`` or ``error``."""
         call = self.call
+        handler = call.handler
         entity = self.entity
         checks = entity.checks
         excuse = None
-        if self.settles is not None and call.handler.signature.has_checks:
-            excuse = predates_checks.set(partial(call.handler.signature.breaks_checks, call.args, call.is_checked))
+        if self.settles is not None and handler.signature.has_checks:
+            excuse = predates_checks.set(partial(handler.signature.breaks_checks, call.args, call.is_checked))
         try:
-            if checks is not None and call.handler.in_transactions:
-                key = id(call.handler)
+            if checks is not None and handler.in_transactions:
+                key = id(handler)
                 if key not in checks.resting and not entity.entity_type.keeps_state:
-                    function = entity.entity_type.functions[call.handler.name]
-                    writes = call.handler.kind.writes
+                    function = entity.entity_type.functions[handler.name]
+                    writes = handler.kind.writes
                     self.watch = checks.watch(key, entity.entity_type, function, entity.state, call.args, writes=writes)
-            reply = call.handler.invoke(actor, *call.args)
+            reply = handler.invoke(actor, *call.args)
             for made in self.made:
                 if made.progress == "made":
                     raise RuntimeError(
@@ -268,8 +269,8 @@ class Decision:
                     )
             if self.error is None:
                 # The caller gets a decoded copy, exactly as it would from another node or after a retry.
-                encoding = call.handler.signature.reply
-                if call.handler.kind.writes:
+                encoding = handler.signature.reply
+                if handler.kind.writes:
                     self.encoded, self.reply = encoding.store(reply, "the reply")
                 else:
                     self.encoded, self.reply = encoding.keep(reply, "the reply")

@@ -151,11 +151,16 @@ class KnownSchemas:
         if unstored is None or not events:
             return ()
         # While a rare event is unstored, every command gets here, so stop early: the schemas of methods come first.
-        schemas = {event.type: unstored[event.type] for event in events if event.type in unstored}
-        for name, schema in unstored.items():
-            if schema.version != _METHOD_VERSION:
+        schemas: dict[str, EventForm] = {}
+        for event in events:
+            if event.type in unstored:
+                schemas[event.type] = unstored[event.type]
+        for name in unstored:
+            if unstored[name].version != _METHOD_VERSION:
                 break
-            schemas[name] = schema
+            schemas[name] = unstored[name]
+        if not schemas:
+            return ()
         return tuple(schemas.values())
 
     def mark_stored(self, append: Append) -> None:

@@ -752,7 +752,7 @@ class Indexes(Generic[V]):
     def _has_other_folds(self, one: V, other: V) -> bool:
         for name in self._time_fields:
             old: Any = getattr(one, name, None)
-            if old.__class__ is datetime and old.tzinfo is UTC:
+            if old is None or (old.__class__ is datetime and old.tzinfo is UTC):
                 continue  # Only the same instant equals a time in UTC.
             new = getattr(other, name, None)
             if old is not new and old == new and _folds_differ(old, new):

@@ -194,10 +194,14 @@ class ExchangedEncoding(Encoding):
     def store(self, value: Any, name: str = "", limit_depth: bool = True, encoded: bytes = b"") -> tuple[bytes, Any]:
         # `encoded` has the marks already, so the plain encoding cannot use it.
         data, copy = self._plain.store(value, name, limit_depth)
-        if self._exchange.has_events or self._exchange.omitted:
-            data = self._exchange.with_omissions(self._exchange.marked(data))
-            if limit_depth:  # Otherwise it is a query's reply, which the journal need not hold.
-                check_size(name or "the value", data)
+        exchange = self._exchange
+        if exchange.has_events:
+            data = exchange.marked(data)
+        if exchange.omitted:
+            data = exchange.with_omissions(data)
+        # Without ``limit_depth`` it is a query's reply, which the journal need not hold.
+        if limit_depth and len(data) > CONTENT_MAX_BYTES:
+            check_size(name or "the value", data)
         return data, copy
 
     def _write(self, value: Any) -> bytes:

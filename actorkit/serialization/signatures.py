@@ -40,7 +40,7 @@ from actorkit.serialization.marks import marked_arguments
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
 from actorkit.serialization.union_members import classes_digest, confusable_models
-from actorkit.serialization.values import EXACT, NO_DEFAULT, canonical, fields_of
+from actorkit.serialization.values import EXACT, NO_DEFAULT, OWN_CANONICAL, canonical, fields_of
 from actorkit.serialization.varying_defaults import earlier_defaults
 
 DIGEST_BYTES: Final = 16
@@ -56,6 +56,8 @@ _CONCRETE_CLASSES: Final[dict[Any, type[Any]]] = {
 """Maps an abstract collection type, such as ``Sequence``, to the concrete class that a handler receives."""
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
+_HASHER: Final = blake2b(digest_size=DIGEST_BYTES)
+"""Copying this is faster than making a new one."""
 
 
 class Signature:
@@ -376,9 +378,14 @@ class Signature:
             bound = self.unmarked(bound)
         values: list[Any] = [self.name]
         for name, place, default in self._by_name:
-            if (value := canonical(bound[place], defaults)) != default:
+            value = bound[place]
+            if type(value) not in OWN_CANONICAL:
+                value = canonical(value, defaults)
+            if value != default:
                 values.append((name, value))
-        digest = blake2b(_encode(values), digest_size=DIGEST_BYTES).digest()
+        hasher = _HASHER.copy()
+        hasher.update(_encode(values))
+        digest = hasher.digest()
         if defaults is not EXACT:
             return digest
         if self._confusable:

@@ -44,7 +44,8 @@ _SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
 
 ``UUID`` is included because database drivers return their own subclass of it.
 """
-_OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
+OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
+"""The classes whose values ``canonical`` returns as they are."""
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
 _NUMBERS: Final = (inspect.IntType, inspect.FloatType, inspect.BoolType)
@@ -270,7 +271,7 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     factories. It maps a factory's ``id()`` to the value to assume, in converted form.
     """
     cls: Any = value.__class__
-    if cls in _OWN_CANONICAL:
+    if cls in OWN_CANONICAL:
         return value
     if cls is float:
         return int(value) if value.is_integer() and abs(value) < _INT_MAX else value

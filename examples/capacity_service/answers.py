@@ -33,8 +33,9 @@ __all__ = [
 UNKNOWN_AGE_MS: Final = 2**31 - 1
 """Almost 25 days. Null, 0 or -1 would pass a client's test for freshness, and a larger number may overflow."""
 
-PoolId = Annotated[str, Meta(pattern=ID_PATTERN)]
-ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN)]
+# Requests are matched against these patterns. Matching each reply again would only cost time.
+PoolId = Annotated[str, Meta(extra_json_schema={"pattern": ID_PATTERN})]
+ReservationId = Annotated[str, Meta(extra_json_schema={"pattern": RESERVATION_PATTERN})]
 Count = Annotated[int, Meta(ge=0)]
 Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
 Version = Annotated[int, Meta(ge=1)]
@@ -82,7 +83,8 @@ class PoolDescription(Struct, frozen=True):
 class PoolView(Struct, frozen=True, gc=False):
     """A pool's entry in the read model, as availability queries return it."""
 
-    pool_id: PoolId
+    # With another type here, the nodes of a deploy would build the view anew.
+    pool_id: Annotated[str, Meta(pattern=ID_PATTERN)]
     capacity: Count
     remaining: Count
     version: Version
