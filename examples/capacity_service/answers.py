@@ -83,8 +83,7 @@ class PoolDescription(Struct, frozen=True):
 class PoolView(Struct, frozen=True, gc=False):
     """A pool's entry in the read model, as availability queries return it."""
 
-    # With another type here, the nodes of a deploy would build the view anew.
-    pool_id: Annotated[str, Meta(pattern=ID_PATTERN)]
+    pool_id: PoolId
     capacity: Count
     remaining: Count
     version: Version

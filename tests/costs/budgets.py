@@ -9,7 +9,7 @@ FILE = Path(__file__).with_name("budgets.json")
 GROWTH_MAX = 0.05
 
 Costs = dict[str, dict[str, float]]
-"""The calls, commits, reads and stored bytes of each scenario."""
+"""The calls, lines, commits, reads and stored bytes of each scenario."""
 
 
 def stored() -> Costs:

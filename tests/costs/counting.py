@@ -1,4 +1,4 @@
-"""Counts the Python calls, commits, reads and stored bytes of an operation, on virtual time and a journal in memory."""
+"""Counts the calls, lines, commits, reads and stored bytes of an operation, on virtual time and a journal in memory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import WRITES
 from actorkit.persistence import direct_changes
 from actorkit.testing import ActorSystems
-from tests.costs.scenarios import Scenario, Tally
+from tests.costs.scenarios import Scenario
 
 _NOT_COUNTED = ("asyncio.", "_weakrefset.", "actorkit.testing.", "actorkit.journal.memory.", "tests.costs.counting.")
 """asyncio and its set of tasks move from Python to C between versions. The rest replaces the loop and the disk."""
@@ -76,6 +76,36 @@ def counted_calls() -> Iterator[Counter[str]]:
         gc.enable()
 
 
+@contextmanager
+def counted_lines() -> Iterator[Counter[str]]:
+    """Counts executed lines by function. They show what calls do not: a further field, branch or built-in function."""
+    lines: Counter[str] = Counter()
+
+    def enter(frame: FrameType, event: str, _: object) -> Callable[..., Any] | None:
+        module = f"{frame.f_globals.get('__name__')}."
+        if module.startswith(_NOT_COUNTED) or frame.f_code.co_name in _INLINED:
+            return None
+        name = module + frame.f_code.co_qualname
+        previous = 0
+
+        def note(frame: FrameType, event: str, _: object) -> Callable[..., Any]:
+            nonlocal previous
+            # Since Python 3.12, a comprehension repeats its line for each element.
+            if event == "line" and frame.f_lineno != previous:
+                previous = frame.f_lineno
+                lines[name] += 1
+            return note
+
+        return note
+
+    before = sys.gettrace()
+    sys.settrace(enter)
+    try:
+        yield lines
+    finally:
+        sys.settrace(before)
+
+
 def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
     """The costs of one operation on average, each by the name of the function or of the event."""
     systems = ActorSystems()
@@ -83,18 +113,19 @@ def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
 
     async def perform() -> dict[str, dict[str, int]]:
         journal = counting_journal(operations)
-        system = await systems(Tally, journal=journal)
+        system = await systems(*scenario.entities, journal=journal)
         for number in range(scenario.warm_ups):
             await scenario.operation(system, number)
         await asyncio.sleep(_SETTLE_S)
         bytes_before = await stored_bytes(journal)
         operations.clear()
-        with counted_calls() as calls:
+        with counted_calls() as calls, counted_lines() as lines:
             for number in range(scenario.warm_ups, scenario.warm_ups + scenario.counted):
                 await scenario.operation(system, number)
             await asyncio.sleep(_SETTLE_S)  # Work that was put off counts too.
         return {
             "calls": calls,
+            "lines": lines,
             "commits": {name: count for name, count in operations.items() if name in WRITES},
             "reads": {name: count for name, count in operations.items() if name not in WRITES},
             "bytes": await stored_bytes(journal) - bytes_before,

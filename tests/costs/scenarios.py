@@ -7,6 +7,10 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, step, workflow
+from actorkit.journal.postgres.packing import PackedRecords
+from actorkit.journal.records import Append, NewEvent
+from examples.capacity_service.domain import PoolChange
+from examples.capacity_service.entity import Pool
 
 
 class Added(Event):
@@ -62,6 +66,23 @@ async def keyed_commands_at_once(system: ActorSystem, number: int) -> None:
     await asyncio.gather(*(keyed_command(system, 100 * number + each) for each in range(100)))
 
 
+async def reservation(system: ActorSystem, number: int) -> None:
+    pool = system.get(Pool, "concert")
+    if number == 0:
+        await pool.change(PoolChange(capacity=1_000))
+    answer = await pool.reserve.options(idempotency_key=f"key-{number}")(1, None)
+    assert answer.remaining == 999 - number
+
+
+async def packed_rows(system: ActorSystem, number: int) -> None:
+    """The journal in memory has no checksums, and packs nothing."""
+    records = PackedRecords()
+    append = Append(0, 1, "budgeted-tally/one", 0, (NewEvent("Added", 1, b"units"),), 0, b"metadata", "key", b"outcome")
+    for sequence in range(100):
+        records.add(append, sequence, 1, sequence)
+    assert len(records) == 100
+
+
 async def transaction(system: ActorSystem, number: int) -> None:
     payer, payee = system.get(Tally, f"payer-{number % 10}"), system.get(Tally, f"payee-{number % 10}")
     total = number // 10 + 1
@@ -86,12 +107,15 @@ class Scenario(NamedTuple):
     warm_ups: int = 10
     """Operations before counting begins. They activate the entities and fill the caches."""
     counted: int = 50
+    entities: tuple[type, ...] = (Tally,)
 
 
 SCENARIOS = {
     "command": Scenario(plain_command),
     "keyed command": Scenario(keyed_command),
     "100 keyed commands at once, after 10,000 keys": Scenario(keyed_commands_at_once, warm_ups=100, counted=10),
+    "reservation of the capacity service, with its view": Scenario(reservation, entities=(Pool,)),
+    "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows),
     "command that sends a message, with its delivery": Scenario(message),
     "keyed transaction of two entities": Scenario(transaction),
     "run of three commands": Scenario(run_of_commands),

@@ -24,3 +24,16 @@ def test_an_added_call_commit_and_read_are_each_counted_once():
     assert (more["commits"], more["reads"]) == ({"append": 2}, {"read_stream": 1})
     assert {name: count for name, count in more["calls"].items() if ".extra" in name} == {f"{__name__}.extra": 1}
     assert [each["calls"]["tests.costs.scenarios.Tally.add"] for each in (plain, more)] == [1, 2]
+
+
+def test_an_added_line_is_counted_although_it_calls_nothing():
+    async def longer(system, number):
+        await plain_command(system, number)
+        number += 1
+        assert number
+
+    async def shorter(system, number):
+        await plain_command(system, number)
+
+    less, more = (sum(measure(Scenario(each, 2, 4))["lines"].values()) for each in (shorter, longer))
+    assert more - less == 2
