@@ -33,8 +33,9 @@ __all__ = [
 UNKNOWN_AGE_MS: Final = 2**31 - 1
 """Almost 25 days. Null, 0 or -1 would pass a client's test for freshness, and a larger number may overflow."""
 
-PoolId = Annotated[str, Meta(pattern=ID_PATTERN)]
-ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN)]
+# Requests are matched against these patterns. Matching each reply again would only cost time.
+PoolId = Annotated[str, Meta(extra_json_schema={"pattern": ID_PATTERN})]
+ReservationId = Annotated[str, Meta(extra_json_schema={"pattern": RESERVATION_PATTERN})]
 Count = Annotated[int, Meta(ge=0)]
 Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
 Version = Annotated[int, Meta(ge=1)]
@@ -48,13 +49,17 @@ def time_text(time: datetime | None) -> str | UnsetType:
 
 
 class PoolAnswer(Struct, frozen=True, gc=False):
-    """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink."""
+    """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink.
+
+    Only a closed pool has `closed`.
+    """
 
     pool_id: PoolId
     capacity: Count
     reserved: Count
     remaining: Count
     version: Version
+    closed: bool | UnsetType = UNSET
 
 
 class PoolDescription(Struct, frozen=True):
@@ -101,7 +106,10 @@ class ReserveAnswer(Struct, frozen=True, gc=False):
 
 
 class ReleaseAnswer(Struct, frozen=True, gc=False):
-    """How much this call has released, and how much of the reservation is held after it."""
+    """How much this call has released, and how much of the reservation is held after it.
+
+    With `moved_to`, the reservation has moved to another pool, and nothing was freed. Release that id to cancel it.
+    """
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -109,6 +117,7 @@ class ReleaseAnswer(Struct, frozen=True, gc=False):
     held: Count
     remaining: Count
     version: Version
+    moved_to: ReservationId | UnsetType = UNSET
 
 
 class ReserveAllAnswer(Struct, frozen=True):
