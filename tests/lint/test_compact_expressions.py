@@ -34,7 +34,7 @@ COUNTS_MAX = {
     "actorkit/diff": 46,
     "actorkit/erasure": 17,
     "actorkit/http": 43,
-    "actorkit/journal": 534,
+    "actorkit/journal": 531,
     "actorkit/limits": 93,
     "actorkit/load": 3,
     "actorkit/operations": 43,

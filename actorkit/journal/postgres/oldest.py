@@ -67,7 +67,7 @@ class PostgresOldest:
         too_large: list[str] = []
         for row in rows:
             n, outcomes_us, kept_position, positions, epochs, fits = row[:6]
-            stream = streams[n - 1]
+            stream = streams[int(n) - 1]
             if stream not in found:
                 found[stream] = Oldest([], [], [], outcomes_us, kept_position)
             if positions:
