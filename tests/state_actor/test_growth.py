@@ -18,6 +18,7 @@ from actorkit.journal.sqlite.statements import look_up
 from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.retention.latest_states import StateSweeper
 from actorkit.testing.forwarding import ForwardingStore
+from tests.partitions.operated import SHARDS, journal_of
 from tests.retention.kit import faults_of
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
 
@@ -197,3 +198,38 @@ async def test_a_store_without_the_bulk_read_removes_the_same_records(actor_syst
     await asyncio.sleep(3600)
     assert await system.store.count_keys("state.counter/0", since_us=0) == 0
     assert await faults_of(system.store) == []
+
+
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_each_partition_takes_one_read_and_one_commit(actor_system):
+    store, databases = journal_of()
+    system = await actor_system(Counter, journal=store, shards=SHARDS)
+    await add(system, 200, "a")
+    # Virtual time must pass, or a sweep would not find these states old enough.
+    await asyncio.sleep(1)
+    await sweep_states(system)
+    await asyncio.sleep(1)
+    await add(system, 200, "b")
+    await asyncio.sleep(1)
+    operations = []
+    for database in databases:
+        database.on_read = operations.append
+    await sweep_states(system)
+    assert system.counters.records_removed == 200
+    assert operations.count("read_stream") == len(databases)
+    assert operations.count("remove_records") == len(databases)
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+@pytest.mark.parametrize("damage", ["payload = x'80'", "type = x'ff'", "type = CAST(x'ff' AS TEXT)", "time_us = 'x'"])
+async def test_a_damaged_state_keeps_the_one_before_it_and_stops_no_other_entity(tmp_path, damage):
+    path = tmp_path / "journal.db"
+    async with ActorSystem(f"sqlite:///{path}", shards=1, operations="") as system:
+        await add(system, 5, "ab")
+        with closing(sqlite3.connect(path, isolation_level=None, timeout=60)) as db:
+            stream = "SELECT id FROM stream WHERE name = 'state.counter/0'"
+            db.execute(f"UPDATE record SET {damage} WHERE sequence = 2 AND stream = ({stream})")
+        await sweep_states(system)
+        assert await versions(system.store, "0") == [1, 2]
+        assert system.counters.records_removed == 4
