@@ -18,6 +18,7 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
     call = decision.call
     events = decision.events
     time_us = decision.time_us
+    type_name = entity.pid.type
     schemas = services.schemas
     stamp = services.stamps.next(time_us)
     if decision.settles is not None or (call.key is None and not events):
@@ -29,7 +30,7 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
         assert isinstance(decision.error, Rejected)
         outcome = encode_rejection(call.digest, decision.error)
     if schemas.downcast:
-        schemas.check_downcast(entity.pid.type, events)
+        schemas.check_downcast(type_name, events)
     channels: tuple[Lane, ...] = ()
     if decision.sends:
         wall_us = services.clock.wall_us()
@@ -50,7 +51,7 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
         tuple(decision.reminders.values()) if decision.reminders else (),
         decision.settles,
         channels,
-        schemas.of(entity.pid.type, events) if schemas.unstored else (),
+        schemas.of(type_name, events) if type_name in schemas.unstored else (),
     )
     for attachment in decision.attachments:
         append = attachment.add_to(append)

@@ -373,7 +373,9 @@ class Signature:
 
     def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
         """Return a hash of the handler's name and of the arguments that differ from their defaults."""
-        given = given_of(bound)
+        given = b""
+        if type(bound) is not tuple:
+            given = given_of(bound)
         if self.unmarked is not None:
             bound = self.unmarked(bound)
         values: list[Any] = [self.name]

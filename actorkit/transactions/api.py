@@ -175,14 +175,14 @@ def _discard(call: Coroutine[Any, Any, Any]) -> None:
         call.close()
 
 
-def _items_of(calls: Sequence[Of[Any]]) -> tuple[Item, ...]:
+def _items_of(calls: Sequence[Any]) -> tuple[Item, ...]:
     if not 1 <= len(calls) <= CALLS_MAX:
         remedy = "Split the work into several transactions, or use a workflow." if calls else "Pass at least one."
         raise ValueError(f"A transaction takes 1 to {CALLS_MAX} calls, not {len(calls)}. {remedy}")
     items: list[Item] = []
     for index, call in enumerate(calls):
         items.append(item_of(call, index, "atomically"))
-        if cast("Call[Any]", call).target is not cast("Call[Any]", calls[0]).target:
+        if call.target is not calls[0].target:
             raise TypeError(
                 f"Argument {index} of the transaction, {items[-1].pid}.{items[-1].handler.name}, belongs to another "
                 "system, client or run than the first call. Get all references from the same one."

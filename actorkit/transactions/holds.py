@@ -33,7 +33,7 @@ from actorkit.errors import Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
-from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Rank, Verdict
+from actorkit.transactions.hops import HOP_SIGNATURE, CheckedHop, Hop, Rank, Verdict
 from actorkit.transactions.layouts import Layouts
 from actorkit.transactions.order import Loads
 
@@ -170,7 +170,9 @@ class Holds:
         if hop.promises:
             # Rounded, so that many hops find their bucket in ``recent``.
             wait_s = int(max(within_s - hop.reserve_s, 0) * TICKS_PER_S) / TICKS_PER_S
-            bucket = self._late_hops.recent.get(wait_s) or self._late_hops.within(wait_s)
+            bucket = self._late_hops.recent.get(wait_s)
+            if bucket is None:
+                bucket = self._late_hops.within(wait_s)
             late = _LateHop(call)
             bucket[late] = None
             # Otherwise the bucket would keep the hop and all its promises for seconds after their commit.
@@ -238,10 +240,12 @@ class Holds:
 
     def may_share(self, call: Call[Any]) -> bool:
         """Return whether a hop would hold its entity, and may share that hold with other readers."""
-        stops = call.args[0].stops
-        if len(stops) == 1:
+        hop: Hop = call.args[0]
+        if len(hop.stops) == 1:
             return False
-        return not call.handler.kind.writes or (self._has_guards and stops[0].has_only_checks)
+        if not call.handler.kind.writes:
+            return True
+        return isinstance(hop, CheckedHop) and self._has_guards and hop.stops[0].has_only_checks
 
     def share(self, entity: Entity, call: Call[Any]) -> None:
         """Record that a hop has read an entity, and waits for its next one."""

@@ -21,10 +21,11 @@ def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
         return not entity.ended
     onward_handler = NEXT if call.handler.kind.writes else READ
     participant: Participant
-    if entity.services.provided(Holds).may_share(call):
-        participant = Reader(entity, call, onward_handler)
+    holds = entity.services.provided(Holds)
+    if holds.may_share(call):
+        participant = Reader(entity, call, onward_handler, holds)
     else:
-        participant = Participant(entity, call, onward_handler)
+        participant = Participant(entity, call, onward_handler, holds)
     participant.guard(participant.start)
     return entity.held is None and not entity.ended
 

@@ -94,18 +94,12 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """The time that a hop with promises must have left in order to run. Its commit and its verdict need it."""
         return max(self.hold_s, HOLD_MIN_S) / 2
 
-    def expected_of(self, request: Request) -> bytes:
-        return b""
-
 
 class CheckedHop(Hop, frozen=True, array_like=True, gc=False):
     """A hop of ``transact``. It may have checks and guards."""
 
     expected: dict[int, bytes] = {}
     """For each read and check, by its index: ``READ``, or the fingerprint that its outcome must have."""
-
-    def expected_of(self, request: Request) -> bytes:
-        return self.expected.get(request.index, b"")
 
 
 class Verdict(msgspec.Struct, frozen=True):

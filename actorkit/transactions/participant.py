@@ -97,13 +97,13 @@ class Participant:
     _answer: asyncio.Future[Verdict]
     """The answer to the hop that this entity has sent."""
 
-    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler) -> None:
+    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler, holds: Holds) -> None:
         self._entity = entity
         self._call = call
         self._onward_handler = onward_handler
         self._stores_share = True
         self._hop: Hop = call.args[0]
-        self._holds = entity.services.provided(Holds)
+        self._holds = holds
         self._levels: dict[str, int] = {}
         self._work: Work | None = None
         self._promised: Append | None = None

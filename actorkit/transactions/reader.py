@@ -25,6 +25,7 @@ from actorkit.journal.records import Append
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
+from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import Hop, Verdict, again
 from actorkit.transactions.participant import Participant
 
@@ -37,8 +38,8 @@ class Reader(Participant):
 
     __slots__ = ("_epoch", "_has_guard", "_is_sharing", "_saw_only_stored")
 
-    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler) -> None:
-        super().__init__(entity, call, onward_handler)
+    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler, holds: Holds) -> None:
+        super().__init__(entity, call, onward_handler, holds)
         self._stores_share = False
         self._is_sharing = False
         self._has_guard = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -23,7 +23,7 @@ from actorkit.persistence.kept_state import Change
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
 from actorkit.transactions.api import SIZE_MAX_BYTES
 from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of
-from actorkit.transactions.hops import Hop, Request
+from actorkit.transactions.hops import CheckedHop, Hop, Request
 from actorkit.transactions.promises import encode_draft
 from actorkit.transactions.records import CallRecord, Share
 from actorkit.transactions.rollback import Rollback
@@ -32,6 +32,7 @@ _log = structlog.get_logger("actorkit.persistence")
 
 _STAMP_BYTES: Final = 8
 """The metadata of a draft grows by this much when it gets its stamp."""
+_NO_READS: Final[Mapping[int, bytes]] = {}
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -42,6 +43,7 @@ class Work:
         "_call",
         "_emitters",
         "_entity",
+        "_expected",
         "_failed",
         "_hop",
         "_rollback",
@@ -59,6 +61,9 @@ class Work:
         self._call = call
         hop: Hop = call.args[0]
         self._hop = hop
+        self._expected = _NO_READS
+        if isinstance(hop, CheckedHop):
+            self._expected = hop.expected
         handlers: list[str] = []
         if call.handler.kind.writes:
             requests = [each for each in hop.stops[0].requests if each.handler != RESULT]
@@ -197,7 +202,7 @@ class Work:
             decision.encoded = _encode(request.arguments)
             return None
         error = self._run_handler(request)
-        expected = self._hop.expected_of(request)
+        expected = self._expected.get(request.index)
         if not expected or not (error is None or isinstance(error, Rejected)):
             return error
         outcome = outcome_of(decision.encoded, error)
@@ -250,7 +255,7 @@ class Work:
         handler = entity.entity_type.by_stored_name.get(request.handler)
         if handler is None or not handler.in_transactions:
             raise TypeError(f"{entity.pid.type} has no handler {request.handler!r} for transactions in its program")
-        if handler.kind.writes and (self._hop.expected_of(request) or not hop_call.handler.kind.writes):
+        if handler.kind.writes and (request.index in self._expected or not hop_call.handler.kind.writes):
             raise TypeError(f"{handler.signature.where} is a command in its program, and the caller expects a query")
         args = handler.signature.decode_sent(request.arguments, request.digest)
         key = hop_call.key if self._hop.digest else None
