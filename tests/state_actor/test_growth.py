@@ -10,6 +10,8 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.partitioned.partition import Partition
+from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.journal.postgres.oldest import _READ_OLDEST as POSTGRES_READ
 from actorkit.journal.records import OldestQuery
 from actorkit.journal.sqlite import removal as sqlite_removal
@@ -18,7 +20,6 @@ from actorkit.journal.sqlite.statements import look_up
 from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.retention.latest_states import StateSweeper
 from actorkit.testing.forwarding import ForwardingStore
-from tests.partitions.operated import SHARDS, journal_of
 from tests.retention.kit import faults_of
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
 
@@ -202,8 +203,9 @@ async def test_a_store_without_the_bulk_read_removes_the_same_records(actor_syst
 
 @pytest.mark.usefixtures("sweeps_on_demand")
 async def test_each_partition_takes_one_read_and_one_commit(actor_system):
-    store, databases = journal_of()
-    system = await actor_system(Counter, journal=store, shards=SHARDS)
+    databases = [Counting(MemoryJournal()) for _ in range(2)]
+    store = PartitionedStore([Partition(n, each, f"db{n}") for n, each in enumerate(databases)])
+    system = await actor_system(Counter, journal=store, shards=4)
     await add(system, 200, "a")
     # Virtual time must pass, or a sweep would not find these states old enough.
     await asyncio.sleep(1)
@@ -211,13 +213,13 @@ async def test_each_partition_takes_one_read_and_one_commit(actor_system):
     await asyncio.sleep(1)
     await add(system, 200, "b")
     await asyncio.sleep(1)
-    operations = []
     for database in databases:
-        database.on_read = operations.append
+        database.counts.clear()
     await sweep_states(system)
     assert system.counters.records_removed == 200
-    assert operations.count("read_stream") == len(databases)
-    assert operations.count("remove_records") == len(databases)
+    for database in databases:
+        assert sum(database.counts[name] for name in READS) == 1
+        assert database.counts["remove_records"] == 1
 
 
 @pytest.mark.asyncio
