@@ -10,7 +10,7 @@ reservation is remembered beyond that time, because the booking goes on.
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
@@ -67,6 +67,7 @@ __all__ = [
     "expire",
     "expiry",
     "find",
+    "overdue_with",
     "release",
     "reserve",
     "resize",
@@ -81,6 +82,13 @@ TEXT_MAX_CHARS: Final = 256
 
 _FORGOTTEN_PER_EVENT: Final = 100
 """Spreads the work of forgetting over several events when many releases have expired."""
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SLOT: Final = timedelta(milliseconds=250)
+"""A pool indexes its unconfirmed holds by the *slot* of this length in which they end."""
+_OVERDUE_MAX: Final = 100
+"""One command frees at most this many further holds, so that a pool serves its customers during a mass expiry."""
+_SLOTS_SEARCHED_MAX: Final = 100
+"""Bounds the search for those holds after a long outage."""
 _MOVES_MAX: Final = 1_000_000
 """A pool remembers the successors of this many reservations."""
 
@@ -239,6 +247,8 @@ class Hold(Struct, array_like=True, gc=False):
 
     expires_at: datetime
     outcome: Literal["", "confirmed", "expired"] = ""
+    place: int = 0
+    """The index of an unconfirmed hold in its list of ``PoolState.slots``."""
 
 
 class Reservation(Struct, array_like=True, gc=False):
@@ -287,6 +297,8 @@ class PoolState(State):
     closed: bool = False
     moved: dict[str, str] = field(default_factory=dict[str, str])
     """The successor's full id for the part of each reservation that has moved to another pool, oldest first."""
+    slots: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
+    """The parts of the unconfirmed holds, by the slot in which they end. No list is empty."""
 
     @property
     def exists(self) -> bool:
@@ -341,13 +353,7 @@ class PoolState(State):
 
     @applies(Released)
     def freed(self, event: Released) -> None:
-        self.version += 1
-        self._forget(event.forget_before_us)
-        self.reserved -= event.quantity
-        reservation = self.reservations[event.part]
-        reservation.held -= event.quantity
-        if not reservation.held:
-            self.released.append((event.at_us, event.part))
+        self._free(event)
         if event.moved_to is not None:
             self.moved[event.part] = event.moved_to
             if len(self.moved) > _MOVES_MAX:
@@ -356,17 +362,27 @@ class PoolState(State):
     @applies(Held)
     def held(self, event: Held) -> None:
         self.granted(Reserved(event.part, event.quantity, event.forget_before_us))
-        self.reservations[event.part].hold = Hold(event.expires_at)
+        slot = _slot_of(event.expires_at)
+        if slot not in self.slots:
+            self.slots[slot] = []
+        parts = self.slots[slot]
+        self.reservations[event.part].hold = Hold(event.expires_at, place=len(parts))
+        parts.append(event.part)
 
     @applies(Confirmed)
     def confirmed(self, event: Confirmed) -> None:
         self.version += 1
-        self._end_hold(event.part, "confirmed")
+        hold = self.reservations[event.part].hold
+        assert hold is not None
+        self._leave_slot(hold)
+        hold.outcome = "confirmed"
 
     @applies(Expired)
     def expired(self, event: Expired) -> None:
-        self.freed(Released(event.part, event.quantity, event.at_us, event.forget_before_us))
-        self._end_hold(event.part, "expired")
+        self._free(event)
+        hold = self.reservations[event.part].hold
+        assert hold is not None
+        hold.outcome = "expired"
 
     @applies(Resized)
     def resized(self, event: Resized) -> None:
@@ -376,10 +392,29 @@ class PoolState(State):
         reservation.held += event.difference
         reservation.resized_to = reservation.held
 
-    def _end_hold(self, part: str, outcome: Literal["confirmed", "expired"]) -> None:
-        hold = self.reservations[part].hold
-        assert hold is not None
-        hold.outcome = outcome
+    def _free(self, event: Released | Expired) -> None:
+        self.version += 1
+        self._forget(event.forget_before_us)
+        self.reserved -= event.quantity
+        reservation = self.reservations[event.part]
+        reservation.held -= event.quantity
+        if not reservation.held:
+            self.released.append((event.at_us, event.part))
+            if reservation.hold is not None and not reservation.hold.outcome:
+                self._leave_slot(reservation.hold)
+
+    def _leave_slot(self, hold: Hold) -> None:
+        """Give a hold's place to the last one of its slot. That is cheap to do, and to undo, in a list of any size."""
+        slot = _slot_of(hold.expires_at)
+        parts = self.slots[slot]
+        if hold.place < len(parts) - 1:
+            last = self.reservations[parts[-1]].hold
+            assert last is not None
+            last.place = hold.place
+            parts[hold.place] = parts[-1]
+        del parts[-1]
+        if not parts:
+            del self.slots[slot]
 
     def _forget(self, before_us: int) -> None:
         released, forgotten = self.released, self.forgotten
@@ -391,6 +426,10 @@ class PoolState(State):
             del released[:forgotten]
             forgotten = 0
         self.forgotten = forgotten
+
+
+def _slot_of(time: datetime) -> int:
+    return (time - _EPOCH) // _SLOT
 
 
 # --------------------------------------------------------------------------------------------------------- decisions
@@ -508,6 +547,27 @@ def expire(state: PoolState, part: str, *, now_us: int, forget_before_us: int) -
     if known is None or known.expires_at is None:
         return None
     return Expired(part, known.held, now_us, _next_to_forget(state, forget_before_us))
+
+
+def overdue_with(state: PoolState, part: str, now: datetime) -> list[str]:
+    """Return other unconfirmed holds to free together with this one: from its slot on, in the slots that have passed.
+
+    The newest come first. Reminders are delivered oldest first, so theirs are the least likely to be on their way.
+    """
+    known = state.reservations.get(part)
+    if known is None or known.expires_at is None:
+        # The reminder was cancelled on its way. The journal would refuse any event, and the pool would be reloaded.
+        return []
+    passed = range(_slot_of(known.expires_at), _slot_of(now))
+    overdue: list[str] = []
+    for slot in reversed(passed[:_SLOTS_SEARCHED_MAX]):
+        if slot in state.slots:
+            for other in reversed(state.slots[slot]):
+                if other != part:
+                    overdue.append(other)
+                if len(overdue) == _OVERDUE_MAX:
+                    return overdue
+    return overdue
 
 
 def resize(state: PoolState, pool_id: str, part: str, quantity: int | None, now: datetime) -> Resized | None:

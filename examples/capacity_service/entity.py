@@ -96,11 +96,21 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
 
     @command
     def expire(self, part: str) -> None:
-        """Free the units of an unconfirmed hold. Only the hold's reminder calls this."""
+        """Free the units of an unconfirmed hold. Only the hold's reminder calls this.
+
+        A late reminder also frees other overdue holds, and cancels their reminders, so a backlog takes few commands.
+        Each hold needs a reminder of its own all the same: after a rollback, release 0.5 frees only the named one.
+        """
+        state = self.state
         now_us = self.context.now_us
-        event = domain.expire(self.state, part, now_us=now_us, forget_before_us=self._forget_before_us(now_us))
-        if event is not None:
-            self.emit(event)
+        forget_before_us = self._forget_before_us(now_us)
+        others = domain.overdue_with(state, part, self.context.now)
+        events = [
+            domain.expire(state, each, now_us=now_us, forget_before_us=forget_before_us) for each in (*others, part)
+        ]
+        self.emit(*(event for event in events if event is not None))
+        for other in others:
+            self.forget(other)
 
     @command
     def release(self, part: str, quantity: int | None) -> ReleaseAnswer:
