@@ -172,6 +172,10 @@ async def _moving_in_steps(_original, _system, *calls, idempotency_key, **option
     return replies
 
 
+def _overdue_early(overdue_with, state, part, now):
+    return overdue_with(state, part, now + timedelta(seconds=0.25))
+
+
 def _without_expiry(terms_of_move, *args):
     return replace(terms_of_move(*args), expires_at=None)
 
@@ -205,6 +209,7 @@ MUTATIONS = {
     "full time": (_reminding_late(-0.5), "before its expiry time"),
     "confirmation": (_expiring_confirmed, "which is no unconfirmed hold"),
     "deadline": (_trusting_the_reminder, "after its expiry time"),
+    "overdue": (_wrapping(domain, "overdue_with", _overdue_early), "before its expiry time"),
     "room to grow": (_with_state("resize", reserved=0), "are reserved of a capacity"),
     "closing": (_with_state("_check_room", closed=False), "in a closed pool"),
     "version": (_wrapping(domain, "adjust", _any_version), "[model]"),
