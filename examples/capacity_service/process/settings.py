@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import warnings
+from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -40,12 +42,39 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     request_deadline_s: float
     released_memory_s: float
     keys_max: int
+    remoting: Address | None = None
+    """The address for other nodes. ``None`` takes a free port on the interface that reaches the journal."""
+    advertise: Address | None = None
+    """The address at which other nodes reach this one, if it differs from ``remoting``."""
+    operations: Address | None = None
+    """The address of the operations port, or ``None`` for no such port."""
     system: SystemSettings = SystemSettings()
     member: dict[str, Any] = {}
-    """Further arguments of the ``ActorSystem``, such as its addresses and TLS."""
+    """Further arguments of the ``ActorSystem``, such as TLS. They override the addresses above."""
     operator_tokens: Path | None = None
     """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
     program: str = "actorkit demo"
     """The command that runs the service on this machine, for the page's hint."""
+
+
+_FORMER_NAMES: Final = {
+    "Seconds": "examples.capacity_service.options",
+    "option": "examples.capacity_service.process.command_line",
+    "parse_address": "examples.capacity_service.process.former_reader",
+    "read_config": "examples.capacity_service.process.former_reader",
+}
+
+
+def _former_name(name: str) -> object:
+    """Return a name that this module had in 0.5.0, with a warning."""
+    if name not in _FORMER_NAMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    module = _FORMER_NAMES[name]
+    warnings.warn(f"{__name__}.{name} is deprecated since 0.6.0: use {module}.{name}", DeprecationWarning, stacklevel=2)
+    return getattr(import_module(module), name)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = _former_name
