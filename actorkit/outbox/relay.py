@@ -83,11 +83,17 @@ that are due together would take all its time, and calls would be refused.
 _SLICE_QUEUED: Final = 32
 """A slice ends when this many of its reminders have joined the queues of active entities.
 
-Their handlers run later, so the clock does not show their cost. An entity handles more calls than this in an iteration.
-Its queue therefore empties, and other calls do not wait behind thousands of reminders.
+Their handlers run later, so the clock does not show their cost. Until the last of them has run, each further slice adds
+only one to a queue. So other calls do not wait behind thousands of reminders, even if these are costly.
 """
 _YIELD_S: Final = 0.02
 """The pause after a full slice while calls wait for admission. It counts as other work."""
+_QUEUED_MAX_BYTES: Final = 64 << 10
+"""While more than this waits for the journal, a slice starts only after the previous one has been answered.
+
+``deliveries_max`` does not bound what reminders store. If each of 4,000 emits 100 events, a call would wait for seconds
+behind their commits.
+"""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -137,6 +143,9 @@ class Relay:
         self._unfired: OrderedDict[Key, Due] = OrderedDict()
         """The deliveries of reminders that wait for a slice, oldest first."""
         self._is_firing = False
+        self._last_fired: Key | None = None
+        self._last_queued: Call[Any] | None = None
+        """The last delivery of the latest slice that reached ``_SLICE_QUEUED``."""
         self._in_progress_bytes = 0
         self._during_read: dict[Key, Literal["taken", "changed"]] = {}
         """The ordered channels and reminders that changed while the relay was reading the outbox.
@@ -393,21 +402,30 @@ class Relay:
     def _fire_slice(self, waits_since_us: int) -> None:
         """Deliver the oldest reminders. A jump of the clock changes only the length of one slice."""
         now_us = self._clock.wall_us()
+        if not self._closed and self._last_fired in self._calls and self._writer.queued_bytes > _QUEUED_MAX_BYTES:
+            self._loop.call_later(_YIELD_S, self._fire_slice, now_us)
+            return
         end_us = now_us + max(_SLICE_US, (now_us - waits_since_us) // 4)
         queued = 0
+        queued_max = _SLICE_QUEUED
+        if self._last_queued is not None and self._last_queued.progress == "queued":
+            queued_max = 1
         try:
             for _ in range(_SLICE_REMINDERS):
                 if self._closed or not self._unfired:
                     break
-                _, due = self._unfired.popitem(last=False)
+                key, due = self._unfired.popitem(last=False)
                 if not self._region.shards[due.shard].direct:
                     # The shard's next owner reads the reminder itself. A second delivery would have to be undone.
                     self._end_delivery(due, may_have_more=True)
                     continue
                 if self._has_queue(due.stream):
                     queued += 1
+                self._last_fired = key
                 self._deliver(due)
-                if queued >= _SLICE_QUEUED or self._clock.wall_us() >= end_us:
+                if queued == _SLICE_QUEUED:
+                    self._last_queued = self._calls.get(key)
+                if queued >= queued_max or self._clock.wall_us() >= end_us:
                     break
         finally:
             self._end_slice()

@@ -475,9 +475,24 @@ async def test_many_due_reminders_pause_only_while_requests_wait_and_all_fire(
 
 
 @pytest.mark.thorough
+async def test_reminders_that_store_much_wait_for_the_journal(nodes: Nodes, journal: ScriptedJournal) -> None:
+    system = await nodes.start(journal, append_timeout_s=100.0)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number} {'x' * 1_000}", 1) for number in range(1_000)))
+    journal.hold()
+    await asyncio.sleep(2)
+    assert 0 < len(Parrot.tried) < 500
+    journal.let_go()
+    await until(lambda: system.relay.delivered == 1_000)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_costly", [False, True])
 async def test_many_due_reminders_build_no_queue_in_front_of_their_entitys_other_calls(
-    nodes: Nodes, journal: ScriptedJournal
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch, is_costly: bool
 ) -> None:
+    if is_costly:
+        # Costly calls use up the entity's time for one iteration after a few.
+        monkeypatch.setattr("actorkit.persistence.entity._CALLS_AT_ONCE", 3)
     system = await nodes.start(journal)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
     entity = system.region.memory.here[PersistenceId("courier.parrot", "a")]
