@@ -106,7 +106,7 @@ async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: A
     await pool_with_holds(system, 0, pool_id="q")
     steps = [
         *[lambda part: pool.hold(2, part, random.choice([1, 2, 5]))] * 5,
-        lambda part: pool.confirm(part),  # noqa: PLW0108 - each restart binds the name again
+        lambda part: pool.confirm(part),
         lambda part: pool.release(part, random.choice([1, None])),
         lambda part: pool.resize(part, 3),
         lambda part: change_reservation(system, "p", part, to_pool_id="q"),
