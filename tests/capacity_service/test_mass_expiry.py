@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
@@ -104,8 +105,8 @@ async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: A
     system = await actor_system(Pool)
     pool = await pool_with_holds(system, 0)
     await pool_with_holds(system, 0, pool_id="q")
-    steps = [
-        *[lambda part: pool.hold(2, part, random.choice([1, 2, 5]))] * 5,
+    steps: list[Callable[[str], Awaitable[object]]] = [
+        lambda part: pool.hold(2, part, random.choice([1, 2, 5])),
         lambda part: pool.confirm(part),
         lambda part: pool.release(part, random.choice([1, None])),
         lambda part: pool.resize(part, 3),
@@ -116,7 +117,8 @@ async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: A
         for _ in range(8):
             for _ in range(40):
                 try:
-                    await random.choice(steps)(f"h{random.randrange(30)}")
+                    [step] = random.choices(steps, weights=[5, 1, 1, 1, 1, 1])
+                    await step(f"h{random.randrange(30)}")
                 except Rejected:
                     continue
             unconfirmed: set[str] = set()
@@ -184,7 +186,7 @@ async def test_holds_that_a_restore_brings_back_expire_again(tmp_path: Path) -> 
     journal = tmp_path / "journal.db"
     async with ActorSystem(f"sqlite:///{journal}", entities=[Pool], shards=2) as system:
         await pool_with_holds(system, 150, hold_s=600)
-    back_up(journal, tmp_path / "backup.db", lambda *_: None)
+    back_up(journal, tmp_path / "backup.db", mock.Mock())
     for _ in range(2):
         async with ActorSystem(f"sqlite:///{journal}", entities=[Pool], shards=2, clock=ClockAhead()) as system:
             await until_reserved(system.get(Pool, "p"), 0)
