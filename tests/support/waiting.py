@@ -29,7 +29,7 @@ async def until(condition: Callable[[], Any], what: str = "", *, within_s: float
         raise AssertionError(f"not within {within_s:g} s: {what or condition}") from None
 
 
-async def spin_until(condition, *, within_turns=20_000):
+async def spin_until(condition: Callable[[], Any], *, within_turns: int = 20_000) -> None:
     """Like ``until``, but check in each turn of the loop, so that a test can act between two steps of the code."""
     for turn in range(within_turns):
         if condition():
