@@ -12,7 +12,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from tests.archive.kit import SHARDS, ArchiveJar, archive_until, in_database, opened
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.compiled]
 
 
 async def fill(system, numbers):

@@ -11,8 +11,7 @@ from msgspec.structs import replace
 from actorkit import ActorSystem
 from actorkit.errors import ActorkitError, JournalCorrupt
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.engine.checksum_halves import command_checksum, event_checksum
-from actorkit.journal.engine.checksums import DAMAGED
+from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_checksum
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import NewEvent
 from actorkit.journal.urls import journal_from_url

@@ -21,7 +21,6 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from actorkit.errors import UndecodableEvent
-from actorkit.journal.engine.checksum_halves import HALF, command_checksum, event_checksum, event_seed
 from actorkit.journal.records import EventPage, Recorded, Row
 
 DAMAGED: Final = b"\xc1damaged:"
@@ -32,6 +31,8 @@ MISMATCH: Final = (
     "record from a backup"
 )
 
+_HALF: Final = 0xFFFF
+_SIGN: Final = 0x8000
 _ESCAPED_BYTE: Final = re.compile(r"[\udc80-\udcff]")
 _GARBLED: Final = "\ufffd(damaged byte)"
 
@@ -55,6 +56,22 @@ def stored_text(data: bytes) -> str:
         return _ESCAPED_BYTE.sub(_GARBLED, data.decode(errors="surrogateescape"))
 
 
+def event_checksum(stream: str, sequence: int, type: str, version: int, payload: bytes) -> int:
+    """Return the low half of a checksum."""
+    return crc32(payload, _seed(stream, type, version) + sequence) & _HALF
+
+
+def _seed(stream: str, type: str, version: int) -> int:
+    """Return 31 bits, which leave room for adding a sequence."""
+    return crc32(b"%b %b %d" % (stream.encode(), type.encode(), version)) >> 1
+
+
+def command_checksum(time_us: int, epoch: int, metadata: bytes, key: str | None, outcome: bytes | None) -> int:
+    """Return the high half of a checksum. The sum of both halves fits into a signed column of 32 bits."""
+    data = b"%d %d %b %b %b" % (time_us, epoch, metadata, (key or "").encode(), outcome or b"")
+    return ((crc32(data) & _HALF) - _SIGN) << 16
+
+
 def with_checksum(row: Row) -> Row:
     """Add the checksum to a row of ``record`` as ``Maintenance.add_rows`` takes it.
 
@@ -75,7 +92,7 @@ def with_checksum(row: Row) -> Row:
 
 def checked_payload(stream: str, sequence: int, type: str, version: int, payload: bytes, stored: int | None) -> bytes:
     """Return a record's payload, marked if the event does not match the ``stored`` checksum."""
-    if stored is None or stored & HALF == event_checksum(stream, sequence, type, version, payload):
+    if stored is None or stored & _HALF == event_checksum(stream, sequence, type, version, payload):
         return payload
     return DAMAGED + payload
 
@@ -84,7 +101,7 @@ def checked_outcome(
     time_us: int, epoch: int, metadata: bytes, key: str | None, outcome: bytes | None, stored: int | None
 ) -> bytes | None:
     """Return a record's outcome, marked if the command does not match the ``stored`` checksum."""
-    if stored is None or stored & ~HALF == command_checksum(time_us, epoch, metadata, key, outcome):
+    if stored is None or stored & ~_HALF == command_checksum(time_us, epoch, metadata, key, outcome):
         return outcome
     return DAMAGED + (outcome or b"")
 
@@ -102,9 +119,9 @@ def checked_record(record: Recorded, stored: int | None) -> Recorded:
     except (TypeError, AttributeError):
         # A column of SQLite can hold a value of any type.
         difference = -1
-    if difference & HALF:
+    if difference & _HALF:
         record = replace(record, payload=DAMAGED + record.payload)
-    if difference & ~HALF:
+    if difference & ~_HALF:
         record = replace(record, outcome=DAMAGED + (record.outcome or b""))
     return record
 
@@ -116,17 +133,17 @@ def checked_page(stream: str, page: EventPage, stored: Sequence[Any]) -> EventPa
         return page
     # A replay takes about a microsecond for an event, so the usual case has no loop in Python.
     computed = list(map(crc32, page.payloads, map(add, _seeds(stream, page.kinds), page.sequences)))
-    if not unchecked and not reduce(int.__or__, map(int.__xor__, computed, stored)) & HALF:
+    if not unchecked and not reduce(int.__or__, map(int.__xor__, computed, stored)) & _HALF:
         return page
     payloads = list(page.payloads)
     for number, checksum in enumerate(stored):
-        if checksum is not None and (checksum ^ computed[number]) & HALF:
+        if checksum is not None and (checksum ^ computed[number]) & _HALF:
             payloads[number] = DAMAGED + payloads[number]
     return replace(page, payloads=payloads)
 
 
 def _seeds(stream: str, kinds: Sequence[tuple[str, int]]) -> Iterable[int]:
     if kinds.count(kinds[0]) == len(kinds):
-        return repeat(event_seed(stream, *kinds[0]))
-    seeds = {kind: event_seed(stream, *kind) for kind in set(kinds)}
+        return repeat(_seed(stream, *kinds[0]))
+    seeds = {kind: _seed(stream, *kind) for kind in set(kinds)}
     return map(seeds.__getitem__, kinds)

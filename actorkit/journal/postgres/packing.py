@@ -10,7 +10,10 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-from actorkit.journal.engine.checksum_halves import command_checksum, event_checksum
+from actorkit.journal.engine.checksums import (
+    command_checksum,
+    event_checksum,
+)
 from actorkit.journal.records import Append, NewEvent
 
 _BYTEA, _INT8, _INT4 = 17, 20, 23

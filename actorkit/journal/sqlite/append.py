@@ -18,7 +18,10 @@ from typing import Any
 
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals, split_outcome
-from actorkit.journal.engine.checksum_halves import command_checksum, event_checksum
+from actorkit.journal.engine.checksums import (
+    command_checksum,
+    event_checksum,
+)
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.engine.remembered import Acknowledged, KnownShard, KnownStream, forget_oldest
 from actorkit.journal.engine.run_attributes import note_attributes
