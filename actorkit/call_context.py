@@ -15,9 +15,9 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from actorkit._util.spans import tracing
 from actorkit.ids import NO_TRACE, Origin, Trace, request_link
 from actorkit.logs import here
+from actorkit.spans import tracing
 from actorkit.write_tokens import current_block
 
 KEYS_MAX: Final = 16

@@ -16,7 +16,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from actorkit._util.extras import missing_package
-from actorkit._util.spans import tracing
 from actorkit._util.version import __version__
 from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, ConfigurationError, Rejected
@@ -26,6 +25,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.spans import tracing
 from actorkit.transactions.records import ID_PREFIX
 
 try:
@@ -89,7 +89,7 @@ def uninstrument() -> None:
 
 
 class _Tracer:
-    """Implements ``actorkit._util.spans.Tracer``."""
+    """Implements ``actorkit.spans.Tracer``."""
 
     def __init__(self, tracer: otel_trace.Tracer, root_ratio: float, link_after_us: float) -> None:
         self._tracer = tracer

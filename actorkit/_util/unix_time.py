@@ -6,8 +6,6 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-AHEAD_FROM_US: Final = 1_000_000
-"""If the time of an entity or a run is this far ahead of the clock, its delays count from the clock."""
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 

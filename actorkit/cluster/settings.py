@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
-from actorkit._util.retired_settings import RetiredClusterSettings
+from actorkit.retired_settings import RetiredClusterSettings
 
 
 class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
@@ -39,7 +39,7 @@ if not TYPE_CHECKING:
         __name__,
         {
             name: DeprecatedName(
-                f"actorkit._util.retired_settings:{name}",
+                f"actorkit.retired_settings:{name}",
                 "0.2.0",
                 "it is ignored; use ClusterSettings.lease_s, announce_s and patience_s",
             )

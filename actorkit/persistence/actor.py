@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
-from actorkit._util import program
+from actorkit import program
 from actorkit._util.unix_time import from_unix_us
 from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError, ValueTooLarge

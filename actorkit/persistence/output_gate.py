@@ -24,7 +24,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from actorkit._util.spans import CommandSpan
 from actorkit.errors import AppendUncertain, CallError, JournalCorrupt, JournalError, JournalFailed, Overloaded
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import partition_count
@@ -46,6 +45,7 @@ from actorkit.persistence.keys import Keys
 from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.undo_log import UndoLog
+from actorkit.spans import CommandSpan
 
 
 class Answer:

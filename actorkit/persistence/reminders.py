@@ -16,6 +16,8 @@ from actorkit.logs import get_logger
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
 
+AHEAD_FROM_US: Final = 1_000_000
+"""If the time of an entity or a run is this far ahead of the clock, its delays count from the clock."""
 AHEAD_UTC: Final = timezone(timedelta(0), "UTC")
 """The zone of ``context.now`` while the entity is ahead. It equals UTC, and marks the times computed from ``now``."""
 MARK_US: Final = 617

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit._util.retired_settings import RetiredPersistenceSettings
+from actorkit.retired_settings import RetiredPersistenceSettings
 
 
 class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True):

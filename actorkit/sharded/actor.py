@@ -7,8 +7,7 @@ from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
 
-from actorkit import logs
-from actorkit._util import program
+from actorkit import logs, program
 from actorkit._util.clock import Clock
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.errors import DeclarationError

@@ -17,7 +17,6 @@ from typing import Any, Final, cast
 
 from actorkit import logs
 from actorkit._util.clock import Randomness
-from actorkit._util.spans import tracing
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.supervision import Directive, RestartHistory, Ruling, restart
 from actorkit.actor.timers import Timer, Timers
@@ -36,6 +35,7 @@ from actorkit.sharded.stops import Stops
 from actorkit.sharded.stored_state import StoredState
 from actorkit.sharded.turn import Turn
 from actorkit.sharding.shard import Shard
+from actorkit.spans import tracing
 
 _log = logs.get_logger("actorkit.sharded")
 _CANCEL_GRACE_S: Final = 0.5

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from actorkit._util import program
+from actorkit import program
 from actorkit.diff.revision import locate
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.actor import PersistentActor

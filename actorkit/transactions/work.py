@@ -9,7 +9,6 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from actorkit._util.spans import tracing
 from actorkit.errors import CallError, HandlerFailed, Rejected, Unavailable
 from actorkit.journal.engine.checks import refusals
 from actorkit.journal.records import GUARD, Append, Feature, Promise
@@ -21,6 +20,7 @@ from actorkit.persistence.declaration import NO_EVENT
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.kept_state import Change
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
+from actorkit.spans import tracing
 from actorkit.transactions.api import SIZE_MAX_BYTES
 from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of
 from actorkit.transactions.hops import CheckedHop, Hop, Request

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, cast
 
-from actorkit._util import program
+from actorkit import program
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
 from actorkit.serialization.checks import already_checked

@@ -16,13 +16,13 @@ from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, Sta
 from actorkit._compat.modules import OLD_MODULES
 from actorkit._util import deprecation
 from actorkit._util.deprecation import RemovedName
-from actorkit._util.retired_settings import retired_defaults
 from actorkit.actor import ActorRef, ActorRuntime, Timers
 from actorkit.cluster import Cluster, Member, Status
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ShardStatus
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.urls import journal_from_url
+from actorkit.retired_settings import retired_defaults
 from actorkit.testing import Probe, given
 from actorkit.testing.checkers import History
 

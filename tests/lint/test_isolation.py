@@ -4,8 +4,7 @@ import gc
 
 import pytest
 
-from actorkit import ActorSystem, PersistentActor, Run, SystemSettings, workflow
-from actorkit._util import program
+from actorkit import ActorSystem, PersistentActor, Run, SystemSettings, program, workflow
 from actorkit.cluster import ClusterSettings
 from tests.support import entity_classes
 from tests.support.entity_classes import module_of

@@ -15,8 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from actorkit import PersistentActor, ShardedActor, StateActor
-from actorkit._util import program
+from actorkit import PersistentActor, ShardedActor, StateActor, program
 
 _PROJECT = Path(__file__).parents[2]
 _IMPORT = re.compile(r"from (tests[\w.]*|\.\w*) import (\([^)]*\)|.*)")

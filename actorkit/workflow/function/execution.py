@@ -25,16 +25,16 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from actorkit._util.spans import tracing
-from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.analysis.rejections import why_misread
 from actorkit.call_context import ambient, capture
 from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.records import decode_outcome
+from actorkit.persistence.reminders import AHEAD_FROM_US
 from actorkit.serialization.checks import skips_checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.spans import tracing
 from actorkit.workflow.attempt.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
 from actorkit.workflow.events import Answered
 from actorkit.workflow.function.children import Child

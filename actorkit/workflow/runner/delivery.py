@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 import structlog
 
-from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.errors import Rejected
+from actorkit.persistence.reminders import AHEAD_FROM_US
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow.events import Answered, PendingSignal
 from actorkit.workflow.function.endings import Failed

@@ -21,7 +21,7 @@ from typing import Any, Final, ParamSpec, Self
 
 import msgspec
 
-from actorkit._util import program
+from actorkit import program
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import Overloaded, Rejected, RunCancelled, RunEnded, RunTerminated
 from actorkit.ids import PersistenceId
