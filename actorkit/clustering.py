@@ -168,6 +168,6 @@ class Clustering:
         others = [each for each in cluster.members if each.node != myself.node and not (each.client or myself.client)]
         self._read_model.replicator.set_peers(
             (member.address for member in others if member.reachable),
-            older={member.address for member in others if member.protocol < Since.KEY_REMOVAL},
-            legacy={member.address for member in others if member.protocol < Since.PACKS},
+            before_0_4={member.address for member in others if member.protocol < Since.KEY_REMOVAL},
+            before_0_5={member.address for member in others if member.protocol < Since.PACKS},
         )

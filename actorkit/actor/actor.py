@@ -210,7 +210,7 @@ class ActorContext(ABC):
             advice="use context.spawn, context.clock and context.randomness, or pass the system",
         )
         def system(self) -> Any:
-            return self.surroundings.runtime
+            return self.services.runtime
 
         @deprecated("ActorContext.requeue()", since="0.2.0", advice="use context.stash() and context.unstash_all()")
         def requeue(self, messages: Sequence[Any]) -> None:

@@ -32,7 +32,7 @@ from actorkit.ids import ActorPath
 N = TypeVar("N")
 
 
-class Surroundings(NamedTuple):
+class ActorServices(NamedTuple):
     """The objects that all actors of one runtime share."""
 
     loop: asyncio.AbstractEventLoop
@@ -52,18 +52,18 @@ class Cell(ActorContext):
 
     def __init__(
         self,
-        surroundings: Surroundings,
+        services: ActorServices,
         path: ActorPath,
         above: Cell | None,
         factory: Callable[[], Actor[Any]],
         capacity: int,
     ) -> None:
-        loop, settings = surroundings.loop, surroundings.settings
-        mailbox = Mailbox(path, capacity, settings, surroundings.deadlines, surroundings.dead_letters)
-        self.surroundings = surroundings
+        loop, settings = services.loop, services.settings
+        mailbox = Mailbox(path, capacity, settings, services.deadlines, services.dead_letters)
+        self.services = services
         self.path = path
-        self.clock = surroundings.clock
-        self.randomness = surroundings.randomness
+        self.clock = services.clock
+        self.randomness = services.randomness
         self.log = logs.logger(actor=path)
         self.mailbox = mailbox
         self.self_ref = ActorRef(mailbox)
@@ -91,7 +91,7 @@ class Cell(ActorContext):
         self._notices: deque[Terminated | Exception] = deque()
         """Signals and escalated failures of children. They are handled before any message."""
         self._watching: dict[ActorRef[Any], Callable[[asyncio.Future[Exception | None]], None]] = {}
-        variables = surroundings.variables.copy()
+        variables = services.variables.copy()
         variables.run(logs.current.set, {"actor": path})
         # Not loop.create_task, whose factory may start the task eagerly: the caller of spawn must continue first.
         self.task = asyncio.Task(self._live(), loop=loop, name=path, context=variables)
@@ -127,7 +127,7 @@ class Cell(ActorContext):
 
     async def _serve(self) -> None:
         """Handle signals and messages one at a time, until the actor stops or must restart."""
-        actor, mailbox, settings = self._actor, self.mailbox, self.surroundings.settings
+        actor, mailbox, settings = self._actor, self.mailbox, self.services.settings
         assert actor is not None
         receive, take = actor.receive, mailbox.take
         left = settings.turn_messages
@@ -328,11 +328,11 @@ class Cell(ActorContext):
             )
         if name in self.living:
             raise ConfigurationError(f"{self.path} already has a child named {name!r}. Choose another name.")
-        capacity = self.surroundings.settings.mailbox_max if mailbox is None else mailbox
+        capacity = self.services.settings.mailbox_max if mailbox is None else mailbox
         if capacity < 1:
             raise ConfigurationError(f"A mailbox must have room for at least one message, not {capacity}.")
         path = ActorPath(f"{self.path.rstrip('/')}/{name}")
-        child = self.living[name] = Cell(self.surroundings, path, self, factory, capacity)
+        child = self.living[name] = Cell(self.services, path, self, factory, capacity)
         return child.self_ref
 
     def stop(self, ref: ActorRef[Any] | None = None) -> None:

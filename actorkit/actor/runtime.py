@@ -13,7 +13,7 @@ from actorkit._util.deadlines import Deadlines
 from actorkit._util.deprecation import RemovedAttribute, deprecated
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
-from actorkit.actor.cell import Cell, Surroundings
+from actorkit.actor.cell import ActorServices, Cell
 from actorkit.actor.dead_letters import DeadLetters
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
@@ -48,7 +48,7 @@ class ActorRuntime:
         self.deadlines = Deadlines(loop)
         self.dead_letters = DeadLetters(settings.dead_letters_kept)
         # Actors get the context variables of the runtime's creator, not those of the caller of spawn.
-        self._surroundings = Surroundings(
+        self._services = ActorServices(
             loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context(), self
         )
         self._guardian: Cell | None = None
@@ -70,18 +70,18 @@ class ActorRuntime:
         Raises:
             ConfigurationError: The name is taken or invalid, or the runtime is stopping.
         """
-        check_loop(self._surroundings.loop, "an actor")
+        check_loop(self._services.loop, "an actor")
         if self._closing:
             raise ConfigurationError(f"{self.name} is stopping or has stopped, so it cannot spawn actors.")
         if self._guardian is None:
 
             class Guardian(Actor[Any]):
-                supervision = self._surroundings.settings.supervision
+                supervision = self._services.settings.supervision
 
                 def receive(self, message: Any) -> None:
                     pass
 
-            self._guardian = Cell(self._surroundings, ActorPath("/"), None, Guardian, 1)
+            self._guardian = Cell(self._services, ActorPath("/"), None, Guardian, 1)
         return self._guardian.spawn(factory, name, mailbox=mailbox)
 
     async def stop(self, ref: ActorRef[Any]) -> None:
@@ -134,19 +134,19 @@ class ActorRuntime:
         @property
         @deprecated("ActorRuntime.clock", since="0.2.0", advice="use context.clock")
         def clock(self) -> Clock:
-            return self._surroundings.clock
+            return self._services.clock
 
         @property
         @deprecated("ActorRuntime.randomness", since="0.2.0", advice="use context.randomness")
         def randomness(self) -> Randomness:
-            return self._surroundings.randomness
+            return self._services.randomness
 
         @property
         @deprecated("ActorRuntime.loop", since="0.2.0", advice="use ActorSystem.loop")
         def loop(self) -> asyncio.AbstractEventLoop:
-            return self._surroundings.loop
+            return self._services.loop
 
         @property
         @deprecated("ActorRuntime.settings", since="0.2.0", advice="use ActorSystem.settings.actors")
         def settings(self) -> ActorSettings:
-            return self._surroundings.settings
+            return self._services.settings

@@ -43,7 +43,7 @@ class EntityCode:
             return
         self.state = identity_of_state(entity_type.state)
         self.snapshot_identity = self.state.digest
-        if entity_type.cls.__in_transactions__:
+        if entity_type.cls.__is_user_entity__:
             self._read_handlers(entity_type)
             _prepare_undo(entity_type.state)
 
@@ -91,7 +91,7 @@ def read_code(entity_type: Any) -> EntityCode:
 async def read_all_code(types: Iterable[Any]) -> None:
     """Read the code of these entity types, one in each turn of the loop."""
     for entity_type in types:
-        if entity_type.cls.__in_transactions__:
+        if entity_type.cls.__is_user_entity__:
             read_code(entity_type)
             await asyncio.sleep(0)
     if outline_of.cache_info().currsize > _OUTLINES_KEPT:

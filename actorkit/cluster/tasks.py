@@ -20,9 +20,9 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from actorkit._util.backoff import backoff_s
+from actorkit._util.child_tasks import Abandonable, ChildTasks, abandon
 from actorkit._util.clock import Clock
 from actorkit._util.introspection import signature_of
-from actorkit._util.offspring import Abandonable, Offspring, abandon
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
@@ -117,7 +117,7 @@ class ClusterTask:
         self._is_stopping = False
         self._stopper: object = None
         self._running: asyncio.Task[None] | None = None
-        self._offspring: Offspring | None = None
+        self._children: ChildTasks | None = None
         self._changed = asyncio.Event()
         self._supervisor = Tasks("actorkit.cluster_task", log_crash)
         self._calls = Tasks(name, self._failed)
@@ -136,9 +136,9 @@ class ClusterTask:
 
     def _unfinished(self) -> list[asyncio.Task[Any]]:
         """Return the asyncio tasks that the current turn has yet to end, oldest first."""
-        if self._running is None or self._offspring is None:
+        if self._running is None or self._children is None:
             return []
-        tasks = [self._running, *self._offspring.tasks]
+        tasks = [self._running, *self._children.tasks]
         return [task for task in tasks if not task.done() and task is not self._stopper]
 
     def stop(self) -> Awaitable[object]:
@@ -216,10 +216,10 @@ class ClusterTask:
         """Run the function until it ends or this node's turn does."""
         now_s = asyncio.get_running_loop().time
         started_s = now_s()
-        offspring = Offspring(self._report.module)
-        running = self._calls.begin(Abandonable(self._call(offspring)))
+        children = ChildTasks(self._report.module)
+        running = self._calls.begin(Abandonable(self._call(children)))
         running.add_done_callback(lambda _: self._changed.set())
-        self._offspring = offspring
+        self._children = children
         self._running = running
         try:
             while not running.done() and self._has_turn() and not self._runs_on_older_node():
@@ -229,7 +229,7 @@ class ClusterTask:
                 _log.warning("cluster.task_lease_lost", task=self._name)
             await self._end_turn(running)
         finally:
-            offspring.close()
+            children.close()
         if not must_restart:
             return
         if now_s() - started_s >= _RESTART_MAX_S:
@@ -244,13 +244,13 @@ class ClusterTask:
         while self._has_turn() and now_s() < restart_s:
             await self._next_change(restart_s - now_s())
 
-    async def _call(self, offspring: Offspring) -> None:
+    async def _call(self, children: ChildTasks) -> None:
         fence = await self._fences.next_fence(self._clock.wall_us())
         # After a pause, this node may have got its token later than its successor.
         if self._has_turn():
             self._publish("running")
             _log.info("cluster.task_started", task=self._name, fence=fence)
-            offspring.enter()
+            children.enter()
             await self._function(fence)
 
     async def _end_turn(self, running: asyncio.Task[None]) -> None:

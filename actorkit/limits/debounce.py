@@ -58,7 +58,7 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
     """The current burst of one workflow and key. Its id is ``workflow/key``."""
 
     __keep__ = timedelta(hours=1)
-    __in_transactions__ = False
+    __is_user_entity__ = False
 
     @command
     def poke(self, arguments: bytes, quiet_us: int, at_most_us: int | None) -> str:

@@ -100,7 +100,7 @@ class LimitEntity(
     """The permits of the limit whose name is this entity's id."""
 
     __keep__ = timedelta(hours=1)
-    __in_transactions__ = False
+    __is_user_entity__ = False
     __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
 
     _turns: Turns | None = None

@@ -54,8 +54,8 @@ _SLOW_SHARE_OF_HOLD: Final = 0.75
 _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AVERAGED: Final = 32
-_NEEDED_PER_AVERAGE: Final = 3
-_NEEDED_PER_AVERAGE_IF_CALM: Final = 1.5
+_TIME_LEFT_FACTOR_OVERLOADED: Final = 3
+_TIME_LEFT_FACTOR: Final = 1.5
 """Until one has given up, transactions take more risk. The queue may be from a burst, which can be served whole."""
 _QUICK_S: Final = 0.1
 """While decided attempts take less on average, the window sets no limit."""
@@ -200,7 +200,7 @@ class Admission:
         self._in_window: dict[Applicant, int] = {}
         """The attempts that count against the window, each with the value of ``_ticks`` at its start."""
         self._ticks = 0
-        self._calm_from_s = -inf
+        self._overload_ends_s = -inf
         self._slow_since_s = -inf
         """The time of the first commit after the last prompt one. It is ``inf`` while there is none."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
@@ -302,9 +302,9 @@ class Admission:
         if _goes_first(applicant):
             # It has lost its time in an attempt, so giving up would be no sign that this queue is too long.
             return 0.0
-        if now_s < self._calm_from_s:
-            return _NEEDED_PER_AVERAGE * self._average_s
-        return _NEEDED_PER_AVERAGE_IF_CALM * self._average_s
+        if now_s < self._overload_ends_s:
+            return _TIME_LEFT_FACTOR_OVERLOADED * self._average_s
+        return _TIME_LEFT_FACTOR * self._average_s
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(queue.waiting[0][0], turn, queue):
@@ -312,7 +312,7 @@ class Admission:
             self.waiting -= 1
             now_s = self._loop.time()
             if applicant.gives_up(self._needed_s(applicant, now_s)):
-                self._calm_from_s = now_s + CALM_S
+                self._overload_ends_s = now_s + CALM_S
                 queue.note_given_up(applicant, now_s - since_s, now_s)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):

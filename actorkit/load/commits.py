@@ -73,8 +73,8 @@ class CommitLimit:
         writer = self._writer
         appends = writer.commit_last_appends
         lasted_s = writer.commit_last_s
-        is_in_vain = appends <= self._appends / 2 + 1 and lasted_s > _FASTER * self._lasted_s
-        if lasted_s < self._latency_s or (writer.commit_last_was_alone and (appends <= _SMALL or is_in_vain)):
+        is_no_faster = appends <= self._appends / 2 + 1 and lasted_s > _FASTER * self._lasted_s
+        if lasted_s < self._latency_s or (writer.commit_last_was_alone and (appends <= _SMALL or is_no_faster)):
             self._latency_s = lasted_s
         self._batches = writer.batches
         self._appends = appends

@@ -169,7 +169,7 @@ class Activator:
         entity.predecessor = None
         self._activated(entity)
         entity.restore(recovery, kept)
-        if recovery.snapshot_bytes and entity.entity_type.cls.__in_transactions__:
+        if recovery.snapshot_bytes and entity.entity_type.cls.__is_user_entity__:
             services.snapshot_audit.note(entity.entity_type, entity.stream, recovery.sequence)
         # A call to an id without events must not make that id appear in views.
         if recovery.sequence and entity.entity_type.published and may_publish:

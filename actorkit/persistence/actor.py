@@ -64,7 +64,7 @@ class PersistentActor(Generic[S, E]):
     __size_is_limited__: ClassVar[bool] = True
     __checks_snapshots__: ClassVar[bool] = True
     """False for a large built-in entity whose tests show that its state is always decoded unchanged."""
-    __in_transactions__: ClassVar[bool] = True
+    __is_user_entity__: ClassVar[bool] = True
     """False for built-in entities, whose handlers have effects that an aborted transaction could not undo."""
     __is_run__: ClassVar[bool] = False
     """True for the built-in entity of a workflow run."""

@@ -99,9 +99,9 @@ class EntityType:
                     signature,
                     member.stored_name,
                     invoke,
-                    cls.__in_transactions__,
+                    cls.__is_user_entity__,
                     is_housekeeping=method in cls.__housekeeping__,
-                    is_gathered=member.kind.writes and cls.__in_transactions__,
+                    is_gathered=member.kind.writes and cls.__is_user_entity__,
                     is_of_run=cls.__is_run__,
                 )
                 self.handlers[method] = handler

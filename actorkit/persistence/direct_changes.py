@@ -72,13 +72,13 @@ class ChangeChecks:
         now_s = self._loop.time()
         self._saved_s = min(self._saved_s + _SHARE * (now_s - self._saved_at_s), _SAVED_MAX_S)
         self._saved_at_s = now_s
-        is_in_doubt = method.is_accused or (method.is_suspect and method.watched <= _FIRST_CALLS)
+        is_in_doubt = method.may_explain_divergence or (method.may_change_state and method.watched <= _FIRST_CALLS)
         return Watch(self, method, state, args, looks_far=method.is_caught or (is_in_doubt and self._saved_s > 0))
 
     def spend(self, method: _Method, parts: int) -> None:
         """Account for a watched call, and let its method rest if the time is used up."""
         self._saved_s = max(self._saved_s - _CALL_S - parts * _PART_S, -_SAVED_MAX_S)
-        if self._saved_s >= 0 or method.watched < _FIRST_CALLS or method.is_caught or method.is_accused:
+        if self._saved_s >= 0 or method.watched < _FIRST_CALLS or method.is_caught or method.may_explain_divergence:
             return
         self.resting.add(method.key)
         if self._timer is None:
@@ -100,9 +100,9 @@ class ChangeChecks:
         """Report a change that an audit has found. From now on, watch each call that may make such a change."""
         self._distrust(entity_type.name)
         methods = [each for each in self._methods.values() if each.entity_type is entity_type]
-        suspects = [each for each in methods if each.is_suspect or each.is_caught]
+        suspects = [each for each in methods if each.may_change_state or each.is_caught]
         for method in suspects or methods:
-            method.is_accused = True
+            method.may_explain_divergence = True
             self.resting.discard(method.key)
         hint = (
             "The state differed from its events, and is recovered from them. Change it only in @applies methods, and "
@@ -143,10 +143,10 @@ class _Method:
         self.constants: Sequence[Any] = getattr(getattr(function, "__code__", None), "co_consts", ())
         self.watched = 0
         self.is_caught = False
-        self.is_accused = False
+        self.may_explain_divergence = False
         """True if an audit has found a change that this method may have made."""
         self.has_warned = False
-        self.is_suspect = function in entity_type.code.suspects
+        self.may_change_state = function in entity_type.code.suspects
 
 
 class Watch:

@@ -66,7 +66,7 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
     """Knows which schedules are declared, so that it can remove those that no node declares any more."""
 
     __keep__ = timedelta(days=7)
-    __in_transactions__ = False
+    __is_user_entity__ = False
 
     @command
     def declare(

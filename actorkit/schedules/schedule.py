@@ -74,7 +74,7 @@ class Schedule(
     """
 
     __keep__ = timedelta(days=7)
-    __in_transactions__ = False
+    __is_user_entity__ = False
 
     @command
     def set(self, plan: SchedulePlan | None) -> None:

@@ -105,7 +105,7 @@ class ShardedActor(_Typed[S]):
 
     def __init_subclass__(cls, *, name: str | None = None, idle: timedelta | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        if hasattr(cls, "entity_type") and hasattr(cls, "__in_transactions__"):
+        if hasattr(cls, "entity_type") and hasattr(cls, "__is_user_entity__"):
             raise DeclarationError(f"{cls.__qualname__} is both an entity and a ShardedActor. Derive it from only one.")
         for member, value in vars(cls).items():
             is_handler = isinstance(value, HandlerDeclaration)

@@ -48,7 +48,7 @@ _STOPPING: Final = (_STOPPED, _LAST_SAVE)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Surroundings:
+class SharedByCells:
     """What all cells of one node share."""
 
     loop: asyncio.AbstractEventLoop
@@ -76,14 +76,14 @@ class Cell:
 
     __slots__ = (
         *("_back_off", "_grant", "_history", "_idle_timer", "_must_restart", "_purged_s", "_variables", "activation"),
-        *("around", "counts", "mailbox", "passing", "paused", "pid", "shard", "task", "turn", "type", "used_s"),
+        *("shared", "counts", "mailbox", "passing", "paused", "pid", "shard", "task", "turn", "type", "used_s"),
         *("_stopped_in_start", "is_forced", "is_held"),
     )
 
     def __init__(
-        self, around: Surroundings, declared: ShardedType, counts: Counts, pid: PersistenceId, shard: Shard
+        self, shared: SharedByCells, declared: ShardedType, counts: Counts, pid: PersistenceId, shard: Shard
     ) -> None:
-        self.around = around
+        self.shared = shared
         self.type = declared
         self.counts = counts
         self.pid = pid
@@ -101,8 +101,8 @@ class Cell:
         """True if the cell is paused but keeps its instance, because the move may yet be put off."""
         self.passing: deque[Call[Any]] | None = None
         """The calls that run although the cell is paused; see ``moves``."""
-        self.used_s = around.loop.time()
-        self._variables = around.variables.copy()
+        self.used_s = shared.loop.time()
+        self._variables = shared.variables.copy()
         self._variables.run(logs.current.set, {"actor": str(pid)})
         self._grant: asyncio.Future[int | None] | None = None
         self._history = _NO_RESTARTS
@@ -110,11 +110,11 @@ class Cell:
         self._stopped_in_start = False
         self._back_off: asyncio.TimerHandle | None = None
         self._purged_s = 0.0
-        self._idle_timer = around.loop.call_later(declared.idle_s, self._check_idle, context=around.variables)
+        self._idle_timer = shared.loop.call_later(declared.idle_s, self._check_idle, context=shared.variables)
 
     @property
     def services(self) -> EntityServices:
-        return self.around.services
+        return self.shared.services
 
     @property
     def is_quiet(self) -> bool:
@@ -137,7 +137,7 @@ class Cell:
 
     def put(self, call: Call[Any]) -> None:
         """Queue a call, or fail it if the mailbox is full."""
-        limit = self.around.settings.mailbox_max
+        limit = self.shared.settings.mailbox_max
         if self.mailbox is None:
             self.mailbox = deque()
         elif len(self.mailbox) >= limit and self._purge() >= limit:
@@ -150,7 +150,7 @@ class Cell:
     def _purge(self) -> int:
         """Drop the calls that have expired, at most ten times a second. Return the length of the mailbox."""
         assert self.mailbox is not None
-        now_s = self.around.loop.time()
+        now_s = self.shared.loop.time()
         if now_s >= self._purged_s + 0.1:
             self._purged_s = now_s
             self.mailbox = deque(item for item in self.mailbox if isinstance(item, Timer) or item.progress == "queued")
@@ -187,8 +187,8 @@ class Cell:
             self.wake()
 
     def new_timers(self) -> Timers:
-        around = self.around
-        return Timers(around.loop, around.actors.timers_max, str(self.pid), self._put_timer, self._withdraw)
+        shared = self.shared
+        return Timers(shared.loop, shared.actors.timers_max, str(self.pid), self._put_timer, self._withdraw)
 
     def _put_timer(self, timer: Timer) -> None:
         if self.mailbox is None:
@@ -206,7 +206,7 @@ class Cell:
         activation = self.activation
         if self.task is not None or self.turn is not None or self.mailbox or self.paused or activation is None:
             return False
-        if activation.stop_reason or not self.around.has_lease():
+        if activation.stop_reason or not self.shared.has_lease():
             return False
         turn = self._turn_for(call, activation)
         if turn is not None and not self._begin(turn):
@@ -216,12 +216,12 @@ class Cell:
     def wake(self, _: object = None) -> None:
         if self.task is not None:
             return
-        around = self.around
+        shared = self.shared
         # Not loop.create_task, whose factory may start the task eagerly, inside the router.
-        self.task = asyncio.Task(self._work(), loop=around.loop, name="actorkit.sharded", context=around.variables)
-        if not around.busy:
-            around.watch()
-        around.busy[self] = None
+        self.task = asyncio.Task(self._work(), loop=shared.loop, name="actorkit.sharded", context=shared.variables)
+        if not shared.busy:
+            shared.watch()
+        shared.busy[self] = None
 
     async def _work(self) -> None:
         task = self.task
@@ -229,7 +229,7 @@ class Cell:
         # A function that ran at once may have returned a coroutine.
         is_begun = self.turn is not None
         has_more = True
-        for _ in range(self.around.actors.turn_messages):
+        for _ in range(self.shared.actors.turn_messages):
             turn = self.turn or self._next()
             if turn is None:
                 has_more = False
@@ -259,7 +259,7 @@ class Cell:
 
     def _release_task(self) -> None:
         self.task = None
-        del self.around.busy[self]
+        del self.shared.busy[self]
 
     def _rest(self) -> None:
         if self.mailbox:
@@ -272,8 +272,8 @@ class Cell:
         """Remove a cell that has no instance."""
         self._idle_timer.cancel()
         self._give_up_starting()
-        self.around.lacking_lease.pop(self, None)
-        self.around.forget(self)
+        self.shared.lacking_lease.pop(self, None)
+        self.shared.forget(self)
 
     def _begin(self, turn: Turn) -> bool:
         """Call the turn's function. Return False if its result has yet to be awaited."""
@@ -296,10 +296,10 @@ class Cell:
                 return self._starting_turn()
             if not (self.mailbox or self.passing or self.paused or activation.stop_reason):
                 return None
-            if not self.around.has_lease():
+            if not self.shared.has_lease():
                 if not self._is_hurried(activation):
                     # The instance is suspended. The host stops it if another node may have taken its shard.
-                    self.around.lacking_lease[self] = None
+                    self.shared.lacking_lease[self] = None
                     return None
                 activation.stop("lease-lost")
             elif self.paused and not (self.passing or self.is_held):
@@ -321,7 +321,7 @@ class Cell:
                 return turn
 
     def _new_turn(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], now_s: float) -> Turn:
-        settings = self.around.settings
+        settings = self.shared.settings
         turn = Turn(self.pid, name, function, args, self._variables, now_s, now_s + settings.handler_limit_s)
         if self.paused:
             turn.is_late = True
@@ -333,7 +333,7 @@ class Cell:
     def _timer_turn(self, timer: Timer, activation: Activation) -> Turn:
         # A timer that runs once ends when it is taken, but keeps the actor alive until its function has returned.
         is_use = timer.name in activation.timers.keeping_alive()
-        turn = self._new_turn(f"the timer {timer.name!r}", timer.taken(), (), self.around.loop.time())
+        turn = self._new_turn(f"the timer {timer.name!r}", timer.taken(), (), self.shared.loop.time())
         turn.is_use = is_use
         if activation.stored is not None:
             activation.stored.mark()
@@ -342,7 +342,7 @@ class Cell:
     def _turn_for(self, call: Call[Any], activation: Activation) -> Turn | None:
         if call.progress != "queued":
             return None
-        now_s = self.around.loop.time()
+        now_s = self.shared.loop.time()
         if now_s >= call.deadline:
             call.expire()
             return None
@@ -368,46 +368,46 @@ class Cell:
 
     def _stopping_turn(self, activation: Activation) -> Turn | None:
         """Return the turn of ``stopped``, and then that of the last save. Past the node's time, remove the instance."""
-        around = self.around
+        shared = self.shared
         if activation.has_ended:
             assert activation.stored is not None
             return self._last_turn(_LAST_SAVE, activation.stored.save_at_last, ())
-        if self.is_forced and around.stops.is_time_up:
+        if self.is_forced and shared.stops.is_time_up:
             if self.type.has_stop_hook or _is_unsaved(activation):
-                around.stops.given_up.add(self)
+                shared.stops.given_up.add(self)
             self._remove(activation)
             return None
         # After a lost lease, a late hook would run beside the successor. Otherwise, a call may wait for the successor.
         is_urgent = (activation.stop_reason == "lease-lost" and not self.is_forced) or bool(self.passing)
         if not self.paused and self.waiting_calls():
             is_urgent = True
-        if not around.stops.may_begin(self, is_moving=self.paused is not None, is_urgent=is_urgent):
+        if not shared.stops.may_begin(self, is_moving=self.paused is not None, is_urgent=is_urgent):
             return None
         activation.end()
         return self._last_turn(_STOPPED, _stop, (activation,))
 
     def _last_turn(self, name: str, function: Callable[..., Any], args: tuple[Any, ...]) -> Turn:
-        settings = self.around.settings
-        now_s = self.around.loop.time()
+        settings = self.shared.settings
+        now_s = self.shared.loop.time()
         limit_s = now_s + max(settings.handler_limit_s, settings.stop_timeout_s)
         self.turn = Turn(self.pid, name, function, args, self._variables, now_s, limit_s)
         return self.turn
 
     def _starting_turn(self) -> Turn | None:
-        around = self.around
+        shared = self.shared
         if self.paused:
             is_wanted = _has_call(self.passing)
         else:
             is_wanted = self._must_restart or _has_call(self.passing) or _has_call(self.mailbox)
         if not is_wanted or self._back_off is not None:
             return None
-        if not around.has_lease():
-            around.lacking_lease[self] = None
+        if not shared.has_lease():
+            shared.lacking_lease[self] = None
             return None
         if self._grant is None:
-            self._grant = around.fences.take(self.pid)
+            self._grant = shared.fences.take(self.pid)
             if not self._grant.done():
-                self._grant.add_done_callback(self.wake, context=around.variables)
+                self._grant.add_done_callback(self.wake, context=shared.variables)
         if not self._grant.done():
             return None
         self.activation = Activation(self, self._grant.result())
@@ -419,7 +419,7 @@ class Cell:
         if keeper is not None:
             self.activation.stored = StoredState(keeper, self.activation, self.shard)
             start = _load_and_start
-        return self._new_turn(_STARTED, start, (self.type.cls, self.activation), around.loop.time())
+        return self._new_turn(_STARTED, start, (self.type.cls, self.activation), shared.loop.time())
 
     def _give_up_starting(self) -> None:
         self._must_restart = False
@@ -439,7 +439,7 @@ class Cell:
         self.turn = None
         turn.end()
         if call is not None:
-            self.used_s = self.around.loop.time()
+            self.used_s = self.shared.loop.time()
             if activation.stored is not None and error is None and call.handler.kind is SHARDED_COMMAND:
                 activation.stored.command_succeeded()
             error = self._answer(turn, call, result, error)
@@ -474,7 +474,7 @@ class Cell:
         self.counts.stops[reason] = self.counts.stops.get(reason, 0) + 1
         self.counts.active -= 1
         self.activation = None
-        self.around.stops.ended(self)
+        self.shared.stops.ended(self)
 
     def _answer(self, turn: Turn, call: Call[Any], result: object, error: BaseException | None) -> BaseException | None:
         """End the call. Return the exception that supervision must decide on, if there is one."""
@@ -513,12 +513,12 @@ class Cell:
 
     def _failed(self, turn: Turn, call: Call[Any] | None, activation: Activation, error: BaseException) -> None:
         """Apply the class's strategy to an exception of the user's code."""
-        around = self.around
+        shared = self.shared
         if isinstance(error, KeyboardInterrupt | SystemExit):
             # Raise it from a callback, so that it leaves the loop while the actor can still be stopped.
-            around.loop.call_soon(_leave, error)
+            shared.loop.call_soon(_leave, error)
         if turn.name in _STOPPING and self.is_forced:
-            around.stops.given_up.add(self)
+            shared.stops.given_up.add(self)
         if turn.interruption and (activation.stop_reason or self.is_forced):
             # The instance has to go anyway, and `interrupt` has logged that. A start's calls go to the next instance.
             _undo(turn, activation)
@@ -551,7 +551,7 @@ class Cell:
         if directive is not Directive.RESTART:
             self._must_restart = False
         elif ruling.delay_s:
-            self._back_off = around.loop.call_later(ruling.delay_s, self._end_back_off, context=around.variables)
+            self._back_off = shared.loop.call_later(ruling.delay_s, self._end_back_off, context=shared.variables)
 
     def _reject_calls(self, rejection: Rejected) -> bool:
         """Give the waiting calls the rejection of a start. Return False if the rejection cannot be sent."""
@@ -564,7 +564,7 @@ class Cell:
         return True
 
     def _ruling(self, turn: Turn, error: BaseException, *, is_callers: bool) -> Ruling:
-        around = self.around
+        shared = self.shared
         strategy = self.type.cls.supervision
         exception = _as_exception(turn, error)
         try:
@@ -574,7 +574,7 @@ class Cell:
             if directive is not Directive.RESTART or is_callers:
                 # A caller's bad input must neither delay the other callers, nor use up the restarts.
                 return Ruling(directive, 0.0, self._history)
-            return restart(strategy, self._history, around.loop.time(), around.randomness.uniform())
+            return restart(strategy, self._history, shared.loop.time(), shared.randomness.uniform())
         except Exception as broken:  # noqa: BLE001 - the decider is the user's code too
             _log.error("sharded.failed", actor=str(self.pid), handler="the decider", exc_info=broken)
             return Ruling(Directive.STOP, 0.0, self._history)
@@ -594,7 +594,7 @@ class Cell:
             self._must_restart = False
         turn = self.turn
         if is_forced and turn is not None and turn.name not in _STOPPING:
-            turn.drained_s = self.around.loop.time() + self.around.settings.drain_timeout_s
+            turn.drained_s = self.shared.loop.time() + self.shared.settings.drain_timeout_s
         self.wake()
 
     def resume(self) -> None:
@@ -631,25 +631,25 @@ class Cell:
             self._interrupt(turn, "its node had to stop, and it exceeded ShardedSettings.drain_timeout_s")
         elif turn.name in _STOPPING and self._is_overdue(turn, now_s):
             self._interrupt(turn, "it exceeded ShardedSettings.stop_timeout_s")
-        elif turn.name is _LAST_SAVE and not (self.paused and self.around.has_lease()):
+        elif turn.name is _LAST_SAVE and not (self.paused and self.shared.has_lease()):
             # Nothing forces this stop, so the save waits for the journal.
-            turn.limit_s = now_s + self.around.settings.handler_limit_s
+            turn.limit_s = now_s + self.shared.settings.handler_limit_s
         elif now_s >= turn.limit_s:
             self._interrupt(turn, "it exceeded ShardedSettings.handler_limit_s")
 
     def _is_overdue(self, turn: Turn, now_s: float) -> bool:
         """Return whether ``stop_timeout_s`` has passed, and applies."""
         assert self.activation is not None
-        if now_s < turn.began_s + self.around.settings.stop_timeout_s:
+        if now_s < turn.began_s + self.shared.settings.stop_timeout_s:
             return False
         if self._is_hurried(self.activation):
             return True
-        return turn.name is _STOPPED and self.around.has_lease() and bool(self.waiting_calls())
+        return turn.name is _STOPPED and self.shared.has_lease() and bool(self.waiting_calls())
 
     def _interrupt(self, turn: Turn, why: str) -> None:
         _log.warning("sharded.cancelled", actor=str(self.pid), handler=turn.name, why=why)
         turn.interruption = why
-        turn.limit_s = self.around.loop.time() + _CANCEL_GRACE_S
+        turn.limit_s = self.shared.loop.time() + _CANCEL_GRACE_S
         if self.task is not None:
             self.task.cancel()
 
@@ -664,8 +664,8 @@ class Cell:
         self.wake()
 
     def _check_idle(self) -> None:
-        around = self.around
-        now_s = around.loop.time()
+        shared = self.shared
+        now_s = shared.loop.time()
         idle_s = self.type.idle_s
         due_s = self.used_s + idle_s
         activation = self.activation
@@ -679,7 +679,7 @@ class Cell:
             elif not (activation.is_kept_alive or is_in_use or self.waiting_calls()):
                 # Another timer's function may be running. Ticks without a pause must not keep the actor.
                 activation.stop("idle")
-        self._idle_timer = around.loop.call_at(due_s, self._check_idle, context=around.variables)
+        self._idle_timer = shared.loop.call_at(due_s, self._check_idle, context=shared.variables)
 
     def describe_wait(self) -> str:
         """Return a sentence for the error of a call whose deadline has passed."""
@@ -690,14 +690,14 @@ class Cell:
             if others:
                 sentence += f", which waited for {', '.join(others[:5])}"
             return sentence
-        if not self.around.has_lease():
+        if not self.shared.has_lease():
             return "The actor's node had no lease"
         if self.paused:
             return "The actor's shard was about to move"
         if self._back_off is not None:
             return "The actor had failed, and was waiting for its restart"
         if self._grant is not None:
-            return f"The actor was waiting for its fencing token: {self.around.fences.problem or 'the journal is slow'}"
+            return f"The actor was waiting for its fencing token: {self.shared.fences.problem or 'the journal is slow'}"
         return "The actor's node was busy"
 
 

@@ -25,7 +25,7 @@ from actorkit.errors import ActorkitError, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call, Handler, unsent_watcher
-from actorkit.sharded.cell import Cell, Surroundings
+from actorkit.sharded.cell import Cell, SharedByCells
 from actorkit.sharded.counts import Counts, InstanceInfo
 from actorkit.sharded.cycles import break_cycles, note_caller
 from actorkit.sharded.declaration import ShardedType
@@ -80,7 +80,7 @@ class ShardedHost:
         self._stops = Stops(self._loop)
         self.stopping = self._stops.running
         self._fences = FenceSource(region.services, timeout_s=sharding.acquire_timeout_s)
-        self._around = Surroundings(
+        self._shared = SharedByCells(
             loop=self._loop,
             services=region.services,
             settings=settings,
@@ -93,11 +93,11 @@ class ShardedHost:
             watch=self._watch,
             forget=self._forget,
         )
-        self._around.variables.run(current_turn.set, None)
-        self._around.variables.run(unsent_watcher.set, watch_unsent)
+        self._shared.variables.run(current_turn.set, None)
+        self._shared.variables.run(unsent_watcher.set, watch_unsent)
         self._moves = Moves(
             self._by_shard,
-            self._around.busy,
+            self._shared.busy,
             self._stops,
             settings,
             handoffs_max=sharding.handoffs_max,
@@ -202,7 +202,7 @@ class ShardedHost:
             what = f"the table of sharded actors on node {self._name}"
             call.fail(Overloaded(what, limit=2 * limit, setting="ShardedSettings.instances_max"))
             return None
-        cell = Cell(self._around, declared, counts, call.pid, shard)
+        cell = Cell(self._shared, declared, counts, call.pid, shard)
         self._cells[call.pid] = cell
         self._by_shard.setdefault(shard, {})[cell] = None
         self._moves.added(cell)
@@ -238,15 +238,15 @@ class ShardedHost:
 
     def _watch(self) -> None:
         if self._checker is None and not self._is_closed:
-            self._checker = self._loop.call_later(_CHECK_S, self._check, context=self._around.variables)
+            self._checker = self._loop.call_later(_CHECK_S, self._check, context=self._shared.variables)
 
     def _check(self) -> None:
         self._checker = None
-        if self._around.busy or self._moves.pauses:
+        if self._shared.busy or self._moves.pauses:
             self._watch()
         now_s = self._loop.time()
         self._moves.check(now_s)
-        for cell in list(self._around.busy):
+        for cell in list(self._shared.busy):
             turn = cell.turn
             if turn is not None and turn.calls:
                 waiting = cell.waiting_calls()
@@ -270,7 +270,7 @@ class ShardedHost:
             delay_s = max(left_s, 0.001)
             if left_s <= 0:
                 delay_s = _CHECK_S
-            self._lease_timer = self._loop.call_later(delay_s, self._watch_lease, context=self._around.variables)
+            self._lease_timer = self._loop.call_later(delay_s, self._watch_lease, context=self._shared.variables)
         elif not self._has_lost_lease:
             self._has_lost_lease = True
             _log.warning("sharded.lease_lost", instances=sum(each.active for each in self._counts.values()))
@@ -287,9 +287,9 @@ class ShardedHost:
         if not self._cluster.valid() or self._is_closed:
             return
         self._has_lost_lease = False
-        for cell in self._around.lacking_lease:
+        for cell in self._shared.lacking_lease:
             cell.wake()
-        self._around.lacking_lease.clear()
+        self._shared.lacking_lease.clear()
         if self._lease_timer is None:
             self._watch_lease()
 

@@ -211,7 +211,7 @@ class StoredState:
         # A late load of a former owner would shut the present instance out.
         call.fence = shard.number, self._tenure
         ticket, version, payload = await call
-        if shard.tenure != self._tenure or not shard.epoch or not self._instance.home.around.has_lease():
+        if shard.tenure != self._tenure or not shard.epoch or not self._instance.home.shared.has_lease():
             raise self._refusal("its node has lost its lease")
         self._ticket = ticket
         return version, payload

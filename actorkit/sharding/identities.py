@@ -38,7 +38,7 @@ def compare_identities(cluster: Cluster, types: Iterable[EntityType]) -> None:
 
 def _identities_of(types: Iterable[EntityType]) -> Iterator[tuple[str, Identity]]:
     for entity_type in sorted(types, key=lambda each: each.name):
-        if entity_type.cls.__in_transactions__:
+        if entity_type.cls.__is_user_entity__:
             if entity_type.code.state is not None:
                 yield entity_type.name, entity_type.code.state
             for name, view in entity_type.published.items():

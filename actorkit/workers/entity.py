@@ -66,7 +66,7 @@ class PoolEntity(
     """The queue and the placements of the pool whose name is this entity's id."""
 
     __keep__ = timedelta(hours=1)
-    __in_transactions__ = False
+    __is_user_entity__ = False
     __housekeeping__ = ("enter", "find", "lose", "leave", "sync", "retire", "wake", "tick")
     __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
     __checks_snapshots__ = False  # With a long queue, the check would stall the event loop.

@@ -287,7 +287,7 @@ async def test_mirrors_start_and_end_in_slices_while_an_older_member_comes_and_g
         return sum(node.catalog.replica(shard).document.mirror is not None for shard in owned)
 
     def set_legacy(*addresses):
-        Replicator.set_peers(owner, list(owner._core.peers), legacy=addresses)
+        Replicator.set_peers(owner, list(owner._core.peers), before_0_5=addresses)
 
     for _ in range(3):
         set_legacy("old")

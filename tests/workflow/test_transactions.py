@@ -319,7 +319,7 @@ async def test_a_misused_transaction_holds_the_run_without_effect(actor_system, 
 
 
 async def test_built_in_entities_take_no_part_in_transactions(actor_system):
-    assert not any(cls.__in_transactions__ for cls in [RunEntity, *(each.cls for each in BUILT_IN_TYPES.values())])
+    assert not any(cls.__is_user_entity__ for cls in [RunEntity, *(each.cls for each in BUILT_IN_TYPES.values())])
     system = await actor_system()
     with pytest.raises(TypeError, match=r"actorkit\.schedule"):
         system.atomically(system.get(Till, "ann").put(1), system.get(Schedule, "s").pause())

@@ -124,7 +124,7 @@ class RunEntity(
     """The entity that stores one run. Each workflow has its own subclass, whose entity type has the workflow's name."""
 
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
-    __in_transactions__ = False
+    __is_user_entity__ = False
     __is_run__ = True
     __housekeeping__ = ("placed", "ticket_dropped")
     _has_lost_ticket = False

@@ -50,7 +50,7 @@ class PauseList(PersistentActor[PauseState, WorkflowPaused | WorkflowResumed], n
     """The names of the paused workflows, each with the reason."""
 
     __keep__ = timedelta(days=30)
-    __in_transactions__ = False
+    __is_user_entity__ = False
 
     @command
     def change(self, workflow: str, reason: str | None) -> None:

@@ -1,7 +1,7 @@
 """Finds the asyncio tasks that a program's coroutine starts, so that they can be ended with it.
 
 asyncio does not record who has started a task. So a task factory is put in front of the loop's own, for as long as an
-``Offspring`` is open. It adopts a new task if the program's own code starts it from an adopted task. A task that a
+``ChildTasks`` is open. It adopts a new task if the program's own code starts it from an adopted task. A task that a
 library starts is left alone, because it may serve a connection that the rest of the program shares. So is the task of
 ``asyncio.shield``. Context variables cannot tell these apart, because every task inherits them.
 """
@@ -19,7 +19,7 @@ from typing import Any, Final
 _LIBRARY_FOLDERS: Final = ("site-packages", "dist-packages")
 
 
-class Offspring:
+class ChildTasks:
     """The running tasks that descend from one coroutine. The code of ``module``'s package counts as the program's."""
 
     def __init__(self, module: str) -> None:
@@ -107,11 +107,11 @@ def abandon(task: asyncio.Task[Any]) -> None:
 
 
 class _Factory:
-    """The task factory that all ``Offspring`` of one loop share."""
+    """The task factory that all ``ChildTasks`` of one loop share."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.open: set[Offspring] = set()
-        self.parents: dict[asyncio.Task[Any], Offspring] = {}
+        self.open: set[ChildTasks] = set()
+        self.parents: dict[asyncio.Task[Any], ChildTasks] = {}
         self._loop = loop
         self._previous: Any = loop.get_task_factory()
 
@@ -131,14 +131,14 @@ class _Factory:
 
     def __call__(self, loop: asyncio.AbstractEventLoop, work: Any, /, **options: Any) -> asyncio.Task[Any]:
         parent = asyncio.current_task(loop)
-        offspring = None if parent is None else self.parents.get(parent)
-        if offspring is not None and offspring in self.open and asyncio.iscoroutine(work):
+        children = None if parent is None else self.parents.get(parent)
+        if children is not None and children in self.open and asyncio.iscoroutine(work):
             here = inspect.currentframe()
             creator = None if here is None else here.f_back
             # A frame that refers to itself would wait for the garbage collector.
             del here
-            if offspring.is_started_by_program(creator):
-                return offspring.adopt(work, lambda adopted: self._create(adopted, options))
+            if children.is_started_by_program(creator):
+                return children.adopt(work, lambda adopted: self._create(adopted, options))
         return self._create(work, options)
 
     def _create(self, work: Any, options: dict[str, Any]) -> asyncio.Task[Any]:
