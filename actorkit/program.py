@@ -1,6 +1,8 @@
 """Finds the classes that the running program has declared.
 
-A process has one program, except in a test of two releases. See ``testing/simulation/programs.py``.
+A node finds entity classes with ``__subclasses__``. A test of two releases has both in one process, so that would give
+each node two classes named ``Wallet``. ``running`` therefore says which classes belong to the node's own program.
+Outside such a test, all do. ``testing/simulation/programs.py`` replaces it.
 """
 
 from __future__ import annotations

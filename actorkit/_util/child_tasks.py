@@ -1,9 +1,18 @@
-"""Finds the asyncio tasks that a program's coroutine starts, so that they can be ended with it.
+"""Tracks the asyncio tasks that one coroutine starts, so that they can be ended with it.
 
-asyncio does not record who has started a task. So a task factory is put in front of the loop's own, for as long as an
-``ChildTasks`` is open. It adopts a new task if the program's own code starts it from an adopted task. A task that a
-library starts is left alone, because it may serve a connection that the rest of the program shares. So is the task of
-``asyncio.shield``. Context variables cannot tell these apart, because every task inherits them.
+A cluster task must have ended before its next copy starts. But cancelling a coroutine does not cancel the tasks that it
+has created, and asyncio does not record who created a task. Programs call plain asyncio, so they name no owner either.
+
+So while a ``ChildTasks`` is open, a task factory stands in front of the loop's own. A new task is a child if the
+coroutine or one of its children creates it, and the creating code is the program's::
+
+    async def consume(system, fence):
+        asyncio.create_task(work())   # a child, and so are the tasks that work() creates
+        await broker.connect()        # a task that this library creates is no child: it may serve a shared connection
+        await asyncio.shield(save())  # no child
+
+The program's code is the coroutine's package, and everything outside ``site-packages``. The reference promises this
+rule. Only the stack shows whose code creates a task: a context variable would be inherited in all three cases.
 """
 
 from __future__ import annotations

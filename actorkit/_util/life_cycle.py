@@ -1,7 +1,16 @@
 """Starting and stopping that survive a second caller and a cancellation.
 
-A start runs in its caller's task, so cancelling the caller interrupts it. A stop runs in a task of its own, for which
-any number of callers can wait.
+A plain ``async def stop()`` closes everything twice if two tasks call it, and leaves half of it open if its caller is
+cancelled. So the stop runs in a task of its own, and callers only wait for that task. A start runs in its caller's
+task. If the start fails or is cancelled, it closes what it has opened so far::
+
+    async with life_cycle.starting() as opened:
+        await store.open()
+        opened.push_async_callback(store.close)
+        await server.start()  # If this raises, the store is closed.
+        opened.push_async_callback(server.stop)
+
+    await asyncio.gather(life_cycle.stop(), life_cycle.stop())  # Stops the server, then closes the store, once.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Finds the values in a state that a rollback cannot restore, and that its declared types do not show.
 
-Merely reading an iterator changes it, and ``set_order`` examines only the uses of declared sets. Stored events hold
-only plain data, so any other value comes from the state's code. If that code keeps a value that is not known to be
-plain, the whole state is searched. A state that is too large for that is not rolled back.
+For example, an ``@applies`` method runs ``self.ids = iter(event.ids)``. Merely reading that iterator changes it, and no
+undo log sees the change. A set in a field of type ``Any`` is similar: ``set_order`` examines only declared sets.
+
+Stored events hold only plain data, so any other value comes from the state's code. If that code keeps a value that is
+not known to be plain, the whole state is searched. A state with over 50,000 values is then not rolled back.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Finds ``@applies`` methods that may see the order of a set in their state, as ``free.pop()`` does.
+"""Finds ``@applies`` methods that may depend on the order of a set in their state.
 
-That order depends on all that ever happened to the set, so no snapshot, copy or undo restores it. The search knows the
-uses that are blind to the order, and reports every other use. Most of those are harmless loops, so a report only sends
-the type along the slower paths: a recovery instead of an undo, and a trial before each snapshot.
+That order follows from every earlier insertion and removal, so no snapshot, copy or undo restores it. For example,
+``free.pop()`` may take another seat after a snapshot than in a full replay. ``min(free)`` takes the same one.
+
+The search knows the uses that ignore the order, and reports every other use. Most of those are harmless loops. So a
+report only selects the slower paths for the type: a recovery instead of an undo, and a trial before each snapshot.
 """
 
 from __future__ import annotations

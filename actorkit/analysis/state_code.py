@@ -1,4 +1,9 @@
-"""Facts about the code of an entity type that its state's values do not show. Each one leads to a safe path."""
+"""Answers three questions about an entity type's code, which the values of its state cannot answer.
+
+Do its methods use a package that may change their arguments? May the state hold more than its types declare, as in a
+field of type ``Any``? Does ``pickle`` copy the state exactly? For the first two, code that cannot be read counts as
+"yes", so that the caller takes its slower, safe path.
+"""
 
 from __future__ import annotations
 

@@ -1,33 +1,38 @@
-"""Limits the transactions that one node runs at a time. The others wait their turn, and hold nothing meanwhile.
+"""Limits the transactions that one node runs at a time. The others wait in a queue, and hold no entity meanwhile.
 
 Without a limit, a burst would make every hold last as long as the whole burst. The holds would time out, and their
-retries would leave no room for any transaction to commit. What is too many depends on the machine and its other work,
-so the limit falls while many attempts are slow, and rises again afterwards. It falls at most once in the time of a
-hold, because fewer transactions also share fewer commits. Under overload, a transaction gives up while it still has the
-time that attempts take at present. Otherwise the oldest ones would get every turn, and none of them could finish.
+retries would leave no room for any transaction to commit. How many are too many depends on the machine and its other
+work. So two limits adapt to the measured attempts, and an attempt needs room under both.
 
-That limit acts only once holds are about to time out, and needs seconds to fall. So a second one acts at once, on a
-node whose event loop is busy. Only as many attempts run as were decided within a short *window*, and a few more. By
-Little's law, each then takes about as long as the window, however many wait. While they take less, this limit keeps
-growing. It is meant for attempts that slow each other down, and keeps out of the cases in which fewer of them would be
-no faster:
+**The slow limit** is at most 256. It is halved if over a quarter of the attempts take over three quarters of a hold's
+timeout, down to 16. Otherwise it grows by half, twice a second. It falls at most once per timeout, because fewer
+transactions also share fewer commits. So it acts only when holds are about to time out, and needs seconds to fall.
 
-- The window gets longer as the loop gets idle. Attempts then wait for something else, such as a failed node.
-- It sets no limit unless some attempt has lately committed promptly. Otherwise the journal is slow.
+**The window limit** acts at once. It allows as many attempts as were decided in the last 0.7 s, the *window*, plus 16.
+For example, a node that decides 100 attempts a second runs 86 at a time. By Little's law each then takes 0.86 s,
+however many wait. This helps only if attempts slow each other down, so there are exceptions:
+
+- The limit is off while attempts take under 0.1 s on average.
+- The window grows as the event loop gets idle. Attempts then wait for something else, such as a failed node.
+- The limit is off if every commit for 30 s has taken over 0.3 s. The journal is slow then.
 - Attempts with a busy entity do not count. They wait at that entity, and would keep all others out.
 
-Once a transaction has given up after a long wait, its queue is *overloaded*, and refuses new ones as they arrive, by
-the rule of ``backlog.py``. Otherwise it would stay as long as the deadlines allow, and take long to drain. Load
-shedding cannot prevent that, because a waiting transaction costs the node nothing. After half a minute,
-another transaction must give up first. Callers that only retry would otherwise keep the refusals going forever.
+**A waiting transaction gives up** if it has less time left than 1.5 average attempts take, or 3 just after another has
+given up. Otherwise the oldest ones would get every turn, and none of them could finish. This rule spares a transaction
+for the first half of its time, because it may be quicker than the average.
 
-A transaction whose attempt was aborted goes first, because it has hardly the time to wait through the queue twice. One
-with a busy entity does not: it may be aborted again and again, and would take the turns of unrelated transactions.
+Once a transaction has given up after a long wait, its queue is *overloaded*, and rejects new ones as they arrive, by
+the rule of ``backlog.py``. Otherwise the queue would stay as long as the deadlines allow, and take long to drain. Load
+shedding cannot prevent that, because a waiting transaction costs the node nothing. After half a minute, another
+transaction must give up first. Callers that only retry would otherwise keep the rejections going forever.
 
-Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
-of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
+Three kinds of transaction are treated differently:
 
-A transaction that needs a silent partition takes no turn. It applies again after a pause.
+- One whose attempt was aborted goes first, because it hardly has the time to wait twice. With a busy entity it does
+  not: it may be aborted again and again, and would take the turns of unrelated transactions.
+- Those that share two busy entities have a queue of their own, and run four at a time. More of them would only wait at
+  the entity that is held, hold others meanwhile, and keep an order that the load has outdated.
+- One that needs a silent partition takes no turn. It enters the queue again after a pause.
 """
 
 from __future__ import annotations

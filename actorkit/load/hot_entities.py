@@ -1,11 +1,12 @@
-"""Keeps one entity from taking its whole node, and refuses the calls that it cannot serve. This module does no I/O.
+"""Keeps one entity from taking its whole node, and rejects the calls that it cannot serve. This module does no I/O.
 
-An entity whose calls take 45 ms each would fill the node's queue, which then refuses everybody alike. So after such a
-call, it rests for as long while other work waits. Its own queue grows instead. So does the queue of an entity that
-transactions keep holding.
+An entity whose calls take 45 ms each would fill the node's queue, and the node would reject calls to all entities. So
+after such a call, the entity pauses for as long while other work waits. Its own queue grows instead. So does the queue
+of an entity that transactions keep holding.
 
-Such a queue costs the node nothing, so load shedding does not see it. Once its oldest call has waited for 60 % of its
-time, new calls are refused as they arrive, until the queue is short again.
+Such a queue costs the node nothing, so load shedding does not see it. The entity therefore rejects new calls once its
+oldest call has waited for 60 % of its deadline, and goes on until the queue is short again. With deadlines of 5 s, the
+rejections begin when the oldest call has waited for 3 s. From then on, they keep that wait near 0.2 s.
 """
 
 from __future__ import annotations

@@ -6,11 +6,12 @@ soon everything is late. No limit on a queue notices that, because the work wait
 
 So a busy node starts new work in *slots*. A slot is the time between two ticks of a short timer, and lasts at least
 one turn. The *quota* of a slot grows while slots are short, and shrinks while they are long.
+For example, the target is 25 ms. If 200 calls make a slot last 50 ms, the next quota is 100.
 
 Slots may also be long because of other work, such as an application's blocking code. Starting less would not shorten
 them, and would only keep calls waiting. A *probe* tells the two apart, as in BBR (Cardwell et al., 2016): the node
 starts almost nothing until its slots stop getting shorter. What is left is other work, and new work gets as much time
-as that takes.
+as that takes. If slots still last 100 ms, for example, the target becomes 200 ms.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ read, and the node would work for callers that have given up.
 The clocks are not compared. The smallest recent difference between the sender's time of sending and this node's time
 of reading stands for a call that has not waited (Shalunov et al., "LEDBAT", RFC 6817). The estimate errs on the low
 side, which only wastes work. This module does no I/O.
+
+For example, calls are usually read 7 s after their time of sending, because the two clocks differ. A call that is read
+9 s after its time of sending has then waited for about 2 s.
 """
 
 from __future__ import annotations

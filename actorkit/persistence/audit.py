@@ -1,8 +1,12 @@
-"""Compares a live state with a replay of its events, to find the direct changes that no watched call has seen.
+"""Compares a live state with a replay of its events, to find the changes that handlers have made without an event.
 
-The replay is the one that rebuilds a snapshot. The entity goes on meanwhile, so an audit notes the live values first.
-Of a large collection it notes one *window*, and each of the entity's audits takes the next one. It skips what a correct
-program may change: caches, private attributes, the defaults in a ``defaultdict``, and the order of dicts and sets.
+``direct_changes`` sees only some calls, and only a part of a large state. An audit finds the rest later, with the
+replay that rebuilds a snapshot. The entity handles further commands during that replay, so the audit first records the
+live values. It skips what a correct program may change: caches, private attributes, the defaults in a ``defaultdict``,
+and the order of dicts and sets.
+
+Recording a large collection would stall the node, so each audit takes one *window* of 2,000 elements. For example, of a
+dict with 5,000 items, three audits in a row compare the first 2,000, the next 2,000 and the last 1,000.
 """
 
 from __future__ import annotations

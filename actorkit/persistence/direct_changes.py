@@ -1,7 +1,8 @@
 """Catches handlers and published methods that change the state without an event.
 
-A *watched* call notes what the state's objects hold, and looks again before each event and at its end. That costs about
-as much as a command does, so a node spends at most 2 % of its time on it. On a quiet node that covers every call.
+A handler that runs ``self.state.count += 1`` seems to work, until a recovery loses the change. So a *watched* call
+records what the state's objects hold, and compares that before each event and at its end. This costs about as much as a
+command does, so a node spends at most 2 % of its time on it. On a quiet node that covers every call.
 
 For example, a call on a small state takes 60 µs to watch. Up to 300 calls a second are then all watched, and so is a
 burst of 1,500. Beyond that, each method *rests* after a watched call, until the node has saved up time again. So a busy

@@ -1,13 +1,19 @@
 """The state that a failed activation leaves to its successor, so that a lost commit does not cost a recovery.
 
-A failed commit says nothing against the state. It is the result of the stored events and of some *changes*: the appends
-without an acknowledgement, and the part of a transaction that holds the entity. Once these are final, the successor
-reads the events from the last acknowledged one on. It keeps the changes that it finds there, and undoes the others.
+Events are applied before they are committed. After a failed commit, the state may therefore be ahead of the journal by
+some *changes*: the appends without an acknowledgement, and the part of a transaction that holds the entity. Recovering
+a large state is slow. So the successor waits until no change can still be stored, and reads the journal from the last
+acknowledged event on. It keeps the changes that it finds there, and undoes the others, newest first.
 
-Why this is correct. The successor exists only within one tenure of the shard, so no other node has written to the
-stream. The state is used only if the journal still has the acknowledged event, and the events after it are exactly
-those of the first changes. Each further change needs a complete undo log, and so does every handler that has seen it.
-In all other cases the entity is recovered.
+For example, event 10 is acknowledged, and the state also has the events 11, 12 and 13, from three commands. The journal
+ends with event 11. The successor undoes 13 and 12, and goes on from version 11.
+
+The successor exists only within one tenure of the shard, so no other node has written to the stream. It uses the state
+only if all of this is true, and recovers the entity otherwise:
+
+- The journal still has the acknowledged event, and the events after it are exactly those of the first changes.
+- Each change that must be undone has a complete undo log.
+- So had every handler that ran after the first such change. An unlogged write would survive the undo.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""The fields that a newer release has stored in the state of a ``StateActor``, and that this release does not know.
+"""Keeps the unknown fields that a newer release has stored in the state of a ``StateActor``.
 
 An event is never written again, so an old release may ignore its unknown fields. A state is written again by each
-command, which would drop them. So unknown fields of the state itself are copied into each new record. Unknown fields of
-a nested record cannot follow that record through a command. Their top-level field is copied while commands leave it as
-it is, and a command that changes it fails.
+command, which would drop them. So unknown fields of the state itself are copied into each new record. An unknown field
+of a nested record cannot be copied alone, because a command may move or replace that record. The whole top-level field
+is copied instead, and a command that changes it fails.
+
+For example, a newer release has added ``nickname`` and ``address.floor``. A command of this release that changes
+``email`` keeps both. One that changes ``address.street`` fails with ``DeclarationError``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Tells whether the rows of one version were all computed by the same handlers. Pure.
+"""Notices that a projection's handlers have changed without a new version. Does no I/O.
 
-Each process leaves a hash of its handlers among the ``events`` of the state row. Two hashes for one kind of event are
-a warning and not a problem, because the edit may be harmless.
+Earlier rows were then computed by other code than later ones. So each process adds a hash of each handler to the
+``events`` column of the version's state row. For example, a deploy changes how the handler of ``order/Paid`` rounds.
+The row then has two hashes for that event. This only causes a warning, because the edit may be harmless.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Points a projection's views back at an earlier version, when that version's release runs again.
+"""Points a projection's SQL views back at an earlier version, when that version's release runs again.
 
-Nodes show the earliest version that a shard owner needs, and their heartbeats say which one that is. A separate
-process has no heartbeats. Where one may be involved, the earlier version sets the shown one to ``filling``. A process
-that runs the shown version, with any release of actorkit, then moves its cursors or sets it to ``complete`` again.
+For example, a deploy has switched the views to version 2, and is rolled back. Nothing updates the tables of version 2
+any more, so the views must return to version 1 once it has caught up. But they must stay while version 2 still runs.
+
+Nodes list their versions in their heartbeats, and show the earliest one that a shard owner needs. A separate projector
+process has no heartbeats. Where one may be involved, version 1 tests for it: it sets the state of version 2 to
+``filling``. A process that runs version 2, with any release of actorkit, then moves its cursors or sets the state to
+``complete`` again. If neither happens for about 15 s, version 1 takes the views.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Records the events and the fields that a projection passes unread, because a later release may need them.
+"""Records the events and fields that a projection has skipped, because a later release may need them.
 
-A release registers its handlers when it opens its projections, and other releases then leave those events to it. For
-what was passed earlier, a mark in the state row lets the later release report that its rows are incomplete.
+For example, a projection has no handler for ``order/Refunded``, and its cursor passes such an event. A later release
+adds the handler and keeps the version, so its rows lack that refund. The first release therefore stores the mark
+``!skipped:order/Refunded`` in the state row. The later release finds the mark, and reports its rows as incomplete.
+
+A release registers its handlers when it opens its projections. From then on, other releases leave those events to it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Decides which dead letters may hold back the writes of a token."""
+"""Decides whether a dead letter may keep a write token's events out of a projection's tables.
+
+A reader with a token waits until the tables have its writes. An entity's events wait behind its dead letter, although
+the cursor has passed them. But a token may cover far more entities than it has written to, and an old dead letter must
+not hold up all such readers. For example, ``order/7`` has had a dead letter since yesterday, and no event since. That
+letter does not count for a token of today, unless the token names ``order/7``, or a run that caused its events.
+"""
 
 from __future__ import annotations
 

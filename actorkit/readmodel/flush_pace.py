@@ -1,9 +1,10 @@
-"""Decides how often a node sends its changed values to its peers.
+"""Decides how often a node sends its changed values to its peers. This module does no I/O.
 
 Each flush costs every peer a message and some work for each shard, however few values it has. So a busy cluster
 flushes less often. The measure is the rate of values in the whole cluster, because every node pays for all of them.
 
-This module does no I/O.
+With the default ``flush_s``, a node flushes every 10 ms at up to 400 values a second, every 20 ms at 800, and every
+50 ms at 2,000 or more. Beyond ten peers, the interval also grows with their number.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The states of entities whose values this node computes, while a node of another release owns them.
+"""Caches the states of entities that a node of another release owns, and whose published values this node computes.
 
-A busy entity changes between any two passes over its shard's log, and its owner's snapshots may be useless here. With
-its state at hand, a pass costs only the new events. This module does no I/O.
+For example, a deploy adds a view that the old nodes do not compute. A new node then reads their shards' logs, and
+replays each entity that has changed. A busy entity changes between any two reads, and its owner's snapshots may be
+unusable here. With the cached state, each replay costs only the new events. This module does no I/O.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Finds a costly page in slices, with the result that one atomic read would have at the last slice.
+"""Finds a costly page of a view in slices, with the result that one atomic read would have at the last slice.
 
-The search walks its order and collects the matches. An entry may move into or out of the walked part meanwhile, so
-each slice first checks the keys that have changed since the previous one.
+A filter that few entries match may have to visit the whole view, which would stall the event loop. So the search walks
+the page's order 2,000 entries at a time, and collects the matches. Entries change between the slices, so each slice
+first checks the keys that have changed since the previous one. For example, a search by price has reached 50 when an
+entry's price falls from 80 to 20. The walk would never meet that entry, but the check adds it.
 """
 
 from __future__ import annotations

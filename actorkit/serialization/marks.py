@@ -1,4 +1,8 @@
-"""Marks: extra keys that tell another release how to read a record. Decoders ignore them, also in actorkit 0.4.0."""
+"""Marks: extra keys in an encoded record that tell another release how to read it.
+
+During a deploy, a reader may have another version of an event than its writer. So the writer adds the version to the
+event's map, under the key ``@ak.v``. Decoders ignore such keys, also in actorkit 0.4.0. ``exchange`` has the rules.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Tells apart the Pydantic models of a union whose fields can be equal, such as ``Pay | Refund``.
 
-A call's digest covers the fields of a model, and not its class. The digest that is stored with an idempotency key
-therefore gets a suffix, a hash of the classes. Keys that were stored without the suffix are compared without it.
+A call's digest covers the fields of a model, and not its class. So ``Refund(amount=5)`` would pass for a retry of
+``Pay(amount=5)`` under the same idempotency key. The digest that is stored with a key therefore gets a suffix, a hash
+of the classes. Keys that were stored without the suffix are compared without it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Finds sharded actors that wait for each other. This module does no I/O.
 
+An actor handles one call at a time. If A awaits a call to B, whose handler awaits a call to A, neither can go on.
+
 A call carries its *callers*: the actors whose running turns have led to it. There is a cycle if a call waits in an
 actor's mailbox, while that actor's turn has an open call to one of those callers.
 

@@ -1,11 +1,14 @@
-"""Paces the ``stopped`` hooks of a node.
+"""Limits how many ``stopped`` hooks a node begins at a time.
 
 Thousands of instances may have to stop at once, and each may save to an entity. If all hooks began together, their
-saves would wait for each other until the hooks were cancelled. So a hook begins only while the *load* is low. The load
-is the number of hooks that have just begun, plus their unanswered calls to entities. A hook that waits for anything
-else, such as a dead device, soon ceases to count. The last save of a stored state counts as part of the hook.
+saves would wait for each other until the hooks were cancelled. So a hook begins only while the *load* is below 200. The
+load is the number of hooks that have just begun, plus the hooks' unanswered calls to entities. The last save of a
+stored state counts as part of the hook.
 
-A stopping node has limited time for all its hooks. It then gives up the rest, and logs their number.
+For example, 10,000 instances stop. If each hook saves, about 200 saves are in flight until all are done. If each waits
+for a dead device instead, it soon ceases to count, and 200 further hooks begin every 40 ms.
+
+A stopping node has limited time for all its hooks. It then skips the rest, and logs their number.
 """
 
 from __future__ import annotations

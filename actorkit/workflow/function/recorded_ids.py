@@ -1,4 +1,9 @@
-"""Finds the ids and times in a run's arguments and outcomes. A replay cannot have generated those. Does no I/O."""
+"""Finds the ids and times in a run's arguments and outcomes. Does no I/O.
+
+A replay compares each step's inputs with the stored ones. It tolerates another UUID or time, because the workflow
+function may have generated a new one. But an id from the run's history cannot be new. For example, a step was stored
+with the id of one order in the run's arguments, and the replay passes that of another. That is a real difference.
+"""
 
 from __future__ import annotations
 
