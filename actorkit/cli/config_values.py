@@ -15,9 +15,9 @@ from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_orig
 
 import msgspec
 
+from actorkit._retired_settings import retired_defaults
 from actorkit.cli.config_file import ConfigError, Given, Key
 from actorkit.errors import ConfigurationError
-from actorkit.retired_settings import retired_defaults
 
 S = TypeVar("S")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from actorkit._retired_settings import RetiredClusterSettings
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
-from actorkit.retired_settings import RetiredClusterSettings
 
 
 class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
@@ -39,7 +39,7 @@ if not TYPE_CHECKING:
         __name__,
         {
             name: DeprecatedName(
-                f"actorkit.retired_settings:{name}",
+                f"actorkit._retired_settings:{name}",
                 "0.2.0",
                 "it is ignored; use ClusterSettings.lease_s, announce_s and patience_s",
             )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit.retired_settings import RetiredPersistenceSettings
+from actorkit._retired_settings import RetiredPersistenceSettings
 
 
 class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True):

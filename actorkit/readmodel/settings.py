@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit.retired_settings import RetiredReadModelSettings
+from actorkit._retired_settings import RetiredReadModelSettings
 
 
 class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):

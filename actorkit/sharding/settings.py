@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit.retired_settings import RetiredShardingSettings
+from actorkit._retired_settings import RetiredShardingSettings
 
 
 class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):

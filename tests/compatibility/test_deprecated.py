@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 import actorkit
 from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
 from actorkit._compat.modules import OLD_MODULES
+from actorkit._retired_settings import retired_defaults
 from actorkit._util import deprecation
 from actorkit._util.deprecation import RemovedName
 from actorkit.actor import ActorRef, ActorRuntime, Timers
@@ -22,7 +23,6 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ShardStatus
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.urls import journal_from_url
-from actorkit.retired_settings import retired_defaults
 from actorkit.testing import Probe, given
 from actorkit.testing.checkers import History
 

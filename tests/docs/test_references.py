@@ -14,12 +14,12 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import actorkit
 from actorkit import ActorSystem, SystemSettings
+from actorkit._retired_settings import retired_defaults
 from actorkit.cli.main import main
 from actorkit.journal.records import Feature
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
-from actorkit.retired_settings import retired_defaults
 from docs._ext import api, cli, log_events, metrics, reference, settings, verification
 from tests.compatibility.history import COMMITS
 from tests.compatibility.inventory import PUBLIC_MODULES

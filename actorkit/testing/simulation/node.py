@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 # Load the runtime before any simulation: a module that is imported inside one would keep its guarded functions.
 import actorkit.assembly  # noqa: F401  # pyright: ignore[reportUnusedImport]
+from actorkit._retired_settings import RetiredNodeSettings
 from actorkit.cluster.tasks import TaskFunctions
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType
-from actorkit.retired_settings import RetiredNodeSettings
 from actorkit.schedules import SchedulePlan
 from actorkit.sharded import ShardedActor
 from actorkit.testing.simulation.clients import Door
