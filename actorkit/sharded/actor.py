@@ -7,8 +7,7 @@ from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
 
-from actorkit import logs
-from actorkit._util import program
+from actorkit import logs, program
 from actorkit._util.clock import Clock
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.errors import DeclarationError
@@ -106,7 +105,7 @@ class ShardedActor(_Typed[S]):
 
     def __init_subclass__(cls, *, name: str | None = None, idle: timedelta | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        if hasattr(cls, "entity_type") and hasattr(cls, "__in_transactions__"):
+        if hasattr(cls, "entity_type") and hasattr(cls, "__is_user_entity__"):
             raise DeclarationError(f"{cls.__qualname__} is both an entity and a ShardedActor. Derive it from only one.")
         for member, value in vars(cls).items():
             is_handler = isinstance(value, HandlerDeclaration)

@@ -14,9 +14,9 @@ from structlog.testing import capture_logs
 import actorkit
 from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
 from actorkit._compat.modules import OLD_MODULES
+from actorkit._retired_settings import retired_defaults
 from actorkit._util import deprecation
 from actorkit._util.deprecation import RemovedName
-from actorkit._util.retired_settings import retired_defaults
 from actorkit.actor import ActorRef, ActorRuntime, Timers
 from actorkit.cluster import Cluster, Member, Status
 from actorkit.journal.memory import MemoryJournal

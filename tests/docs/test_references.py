@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import actorkit
 from actorkit import ActorSystem, SystemSettings
-from actorkit._util.retired_settings import retired_defaults
+from actorkit._retired_settings import retired_defaults
 from actorkit.cli.main import main
 from actorkit.journal.records import Feature
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
