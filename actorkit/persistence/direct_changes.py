@@ -4,9 +4,10 @@ A handler that runs ``self.state.count += 1`` seems to work, until a recovery lo
 records what the state's objects hold, and compares that before each event and at its end. This costs about as much as a
 command does, so a node spends at most 2 % of its time on it. On a quiet node that covers every call.
 
-For example, a call on a small state takes 60 µs to watch. Up to 300 calls a second are then all watched, and so is a
-burst of 1,500. Beyond that, each method *rests* after a watched call, until the node has saved up time again. So a busy
-method cannot crowd out a rare one. A method's first calls are always watched, and so is a method that was caught.
+For example, a call on a small state takes 80 µs to watch. Up to 250 calls a second are then all watched, and so are
+2,500 in a row. Beyond that, each method *rests* after a watched call, until the node has saved up time again. So a busy
+method cannot crowd out a rare one. A method also rests while many commands share each commit, because the saved time
+would then delay other callers. A method's first calls are always watched, and so is a method that was caught.
 
 The work for one call is bounded: of a large collection, it sees the length, the ends, and the items whose keys occur in
 the call's arguments, events or constants. ``audit`` finds the remaining changes later.
@@ -22,17 +23,18 @@ from operator import is_
 from typing import Any, Final
 
 from actorkit.errors import DeclarationError
+from actorkit.journal.writer import GroupCommit
 from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import find_difference, is_same_atom
 
 _SHARE: Final = 0.02
-_SAVED_MAX_S: Final = 0.1
+_SAVED_MAX_S: Final = 0.2
 """The most time that a node saves up for watching, and the most that it owes."""
 _REST_MIN_S: Final = 0.05
-_CALL_S: Final = 15e-6
-_PART_S: Final = 0.6e-6
+_CALL_S: Final = 30e-6
+_PART_S: Final = 1.2e-6
 """The estimated costs of a watched call, and of each value that it notes. A measurement would make simulations vary."""
 _FIRST_CALLS: Final = 8
 _PARTS_MAX: Final = 500
@@ -49,12 +51,15 @@ _log = get_logger("actorkit.persistence")
 class ChangeChecks:
     """Decides which calls of a node are watched. Its collections have at most one entry for each method."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, distrust: Callable[[str], None]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, distrust: Callable[[str], None], writers: Sequence[GroupCommit]
+    ) -> None:
         """``distrust`` takes the name of an entity type whose published values may differ from a replay."""
         self.resting: set[int] = set()
         """The ``id()`` of each handler and published method that is not watched now. Callers look here first."""
         self._loop = loop
         self._distrust = distrust
+        self._writers = list(dict.fromkeys(writers))
         self._methods: dict[int, _Method] = {}
         self._changed: set[EntityType] = set()
         self._saved_s = _SAVED_MAX_S
@@ -77,9 +82,11 @@ class ChangeChecks:
         return Watch(self, method, state, args, looks_far=method.is_caught or (is_in_doubt and self._saved_s > 0))
 
     def spend(self, method: _Method, parts: int) -> None:
-        """Account for a watched call, and let its method rest if the time is used up."""
+        """Account for a watched call, and let its method rest if the time is used up or the node is busy."""
         self._saved_s = max(self._saved_s - _CALL_S - parts * _PART_S, -_SAVED_MAX_S)
-        if self._saved_s >= 0 or method.watched < _FIRST_CALLS or method.is_caught or method.may_explain_divergence:
+        if method.watched < _FIRST_CALLS or method.is_caught or method.may_explain_divergence:
+            return
+        if self._saved_s >= 0 and not any(writer.is_busy for writer in self._writers):
             return
         self.resting.add(method.key)
         if self._timer is None:

@@ -5,7 +5,7 @@ import warnings
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from structlog.testing import capture_logs
@@ -117,6 +117,25 @@ async def test_a_query_that_changes_one_item_fails(nodes, size):
     with pytest.raises(HandlerFailed, match=r"Store\.left changed items\[.*\]\.left"):
         await store.left(size // 2, takes=True)
     assert await store.left(size // 2) == 1
+
+
+async def test_a_node_with_many_commands_in_flight_keeps_its_saved_time(nodes, monkeypatch):
+    system = await nodes.start()
+    stores = [system.get(Store, str(number)) for number in range(100)]
+    await asyncio.gather(*(store.stock(1) for store in stores))
+    watch = Mock(wraps=direct_changes.Watch)
+    monkeypatch.setattr(direct_changes, "Watch", watch)
+    began_s = asyncio.get_running_loop().time()
+    for _ in range(3):
+        await asyncio.gather(*(store.stock(1) for store in stores))
+    assert watch.call_count <= 2 + 20 * (asyncio.get_running_loop().time() - began_s)
+
+    await stores[0].stock(1)
+    await until(lambda: not system.region.services.checks.resting)
+    for _ in range(50):
+        await stores[0].stock(1)
+    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
+        await stores[0].stock(1, "after")
 
 
 @pytest.mark.thorough
