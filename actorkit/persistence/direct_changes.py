@@ -33,6 +33,7 @@ _SHARE: Final = 0.02
 _SAVED_MAX_S: Final = 0.2
 """The most time that a node saves up for watching, and the most that it owes."""
 _REST_MIN_S: Final = 0.05
+_BUSY_REST_MIN_S: Final = 0.2
 _CALL_S: Final = 30e-6
 _PART_S: Final = 1.2e-6
 """The estimated costs of a watched call, and of each value that it notes. A measurement would make simulations vary."""
@@ -86,11 +87,14 @@ class ChangeChecks:
         self._saved_s = max(self._saved_s - _CALL_S - parts * _PART_S, -_SAVED_MAX_S)
         if method.watched < _FIRST_CALLS or method.is_caught or method.may_explain_divergence:
             return
-        if self._saved_s >= 0 and not any(writer.is_busy for writer in self._writers):
+        rest_min_s = _REST_MIN_S
+        if any(writer.is_busy for writer in self._writers):
+            rest_min_s = _BUSY_REST_MIN_S
+        elif self._saved_s >= 0:
             return
         self.resting.add(method.key)
         if self._timer is None:
-            self._timer = self._loop.call_later(max(-self._saved_s / _SHARE, _REST_MIN_S), self._end_rest)
+            self._timer = self._loop.call_later(max(-self._saved_s / _SHARE, rest_min_s), self._end_rest)
 
     def _end_rest(self) -> None:
         self._timer = None

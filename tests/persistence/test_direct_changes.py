@@ -128,7 +128,7 @@ async def test_a_node_with_many_commands_in_flight_keeps_its_saved_time(nodes, m
     began_s = asyncio.get_running_loop().time()
     for _ in range(3):
         await asyncio.gather(*(store.stock(1) for store in stores))
-    assert watch.call_count <= 2 + 20 * (asyncio.get_running_loop().time() - began_s)
+    assert watch.call_count <= 2 + 5 * (asyncio.get_running_loop().time() - began_s)
 
     await stores[0].stock(1)
     await until(lambda: not system.region.services.checks.resting)
