@@ -46,12 +46,12 @@ from actorkit.node import ActorSystem, step_system
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_each, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.state_actor import StateActor
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.process import run
 from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View

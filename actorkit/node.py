@@ -66,8 +66,8 @@ if TYPE_CHECKING:
     from actorkit.operations.activity import ActivityRecorder
     from actorkit.operations.guard import Handler
     from actorkit.outbox.relays import AnyRelay
-    from actorkit.persistence.known_schemas import KnownSchemas
-    from actorkit.persistence.snapshot_writer import SnapshotWriter
+    from actorkit.persistence.checks.known_schemas import KnownSchemas
+    from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
     from actorkit.readmodel.presence_host import PresenceHost
     from actorkit.readmodel.read_model import ReadModel
     from actorkit.retention.retention import Retention
@@ -194,7 +194,7 @@ class ActorSystem:
         from actorkit.cluster.tasks import tasks_by_name
         from actorkit.journal.standby import StandbyWatch
         from actorkit.operations.guard import checked_access
-        from actorkit.persistence.services import Counters
+        from actorkit.persistence.handling.services import Counters
 
         if cluster is not None:
             advice = "nodes find each other through the journal; pass listen=, advertise=, tls=, labels= and owns="

@@ -151,7 +151,7 @@ async def _named_classes(store: Store) -> dict[str, EntityType]:
 
 def _engine(url: str) -> Any:
     try:
-        from actorkit.projection.engine import engine_of
+        from actorkit.projection.database.engine import engine_of
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_package("--database", error.name, extra="tables")) from error
     return current_config().engine(url, engine_of)

@@ -15,9 +15,9 @@ from actorkit.cli.user_code import import_modules
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
 from actorkit.journal.reading.events import event_at
+from actorkit.persistence.checks.known_schemas import modules_of, state_actor_names
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
-from actorkit.persistence.known_schemas import modules_of, state_actor_names
 from actorkit.queries.changes import Change, changes
 from actorkit.queries.entities import entity_ids, known_promise, version_at
 from actorkit.queries.values import decoded

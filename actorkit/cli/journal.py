@@ -46,8 +46,8 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.tools.survey import FAULTS_MAX, retried
 from actorkit.journal.urls import redact
 from actorkit.operations.access import read_token, rotate_token
-from actorkit.persistence.known_schemas import MODULE, state_actor_names
-from actorkit.persistence.pending import damaged_calls
+from actorkit.persistence.checks.known_schemas import MODULE, state_actor_names
+from actorkit.persistence.checks.pending import damaged_calls
 from actorkit.serialization.schemas import format_schema
 from actorkit.transactions.verifying import Verified, verify_journal
 

@@ -15,8 +15,8 @@ from actorkit._util.importing import OutsideProject, import_from_project
 from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.journal.protocols import StoredForms
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.checks.known_schemas import modules_of
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_schemas import modules_of
 from actorkit.sharding.region import declared_types
 
 _DEMO: Final = "examples.capacity_service"

@@ -50,7 +50,7 @@ def projections_of(
     from sqlalchemy.exc import SQLAlchemyError
 
     from actorkit.projection import Projections, ProjectionSettings
-    from actorkit.projection.engine import engine_of
+    from actorkit.projection.database.engine import engine_of
 
     settings = current_config().settings(ProjectionSettings(), "projection")
     with placed(place_of("database")):

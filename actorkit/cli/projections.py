@@ -46,9 +46,9 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
     try:
         from sqlalchemy.exc import SQLAlchemyError
 
-        from actorkit.projection import kept
-        from actorkit.projection.engine import engine_of
-        from actorkit.projection.migrations import migrate
+        from actorkit.projection.database import kept
+        from actorkit.projection.database.engine import engine_of
+        from actorkit.projection.database.migrations import migrate
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_package("A projection", error.name, extra="tables")) from error
 
@@ -148,7 +148,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
     """
 
     async def show(engine: Any, kept: Any, store: Store) -> None:
-        from actorkit.projection.watching import wait_for
+        from actorkit.projection.tools.watching import wait_for
 
         found = await _version_of(engine, kept, name, version)
         with progress_shown() as progress:
@@ -275,7 +275,7 @@ def rebuild(
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection import admin
+        from actorkit.projection.tools import admin
 
         state = await _state_of(engine, kept, name, version)
         found = state.version
@@ -286,7 +286,7 @@ def rebuild(
         click.echo(f"{name} {found} is being rebuilt. Run `actorkit projection wait {name}` to follow the progress.")
 
     async def go_back(engine: Any, kept: Any, store: Store) -> None:
-        from actorkit.projection.sinks import deliver_since
+        from actorkit.projection.tools.sinks import deliver_since
 
         assert since is not None
         state = await _state_of(engine, kept, name, version)
@@ -311,7 +311,7 @@ def accept(name: str, version: int | None, database: str) -> None:
     """Keep a projection's rows, and clear its reports of changed handlers and skipped events."""
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection import admin
+        from actorkit.projection.tools import admin
 
         found = await _version_of(engine, kept, name, version)
         async with kept.exclusive(engine) as db:
@@ -333,8 +333,8 @@ def copy_to(name: str, to: str, database: str) -> None:
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.engine import engine_of
-        from actorkit.projection.sinks import copy_place
+        from actorkit.projection.database.engine import engine_of
+        from actorkit.projection.tools.sinks import copy_place
 
         found, target = await _version_of(engine, kept, name, None), engine_of(to)
         try:
@@ -358,7 +358,7 @@ def drop(name: str, version: int, force: bool, database: str) -> None:
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection import admin
+        from actorkit.projection.tools import admin
 
         await _version_of(engine, kept, name, version)
         async with kept.exclusive(engine) as db:
@@ -420,7 +420,7 @@ def verify(
         from sqlalchemy.exc import SQLAlchemyError
 
         from actorkit.projection import Table
-        from actorkit.projection.verifying import verify_table
+        from actorkit.projection.tools.verifying import verify_table
 
         declared = _declared(table)
         if hasattr(declared, "make_output"):
@@ -464,9 +464,9 @@ def verify(
 
 
 async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float | None) -> None:
-    from actorkit.projection.reading import heads_of
-    from actorkit.projection.verifying_topics import verify_topic
-    from actorkit.projection.watching import wait_for
+    from actorkit.projection.logs.reading import heads_of
+    from actorkit.projection.tools.verifying_topics import verify_topic
+    from actorkit.projection.tools.watching import wait_for
 
     heads, faults = await heads_of(store), list[str]()
     try:

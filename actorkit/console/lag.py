@@ -86,7 +86,7 @@ class LagWatch:
     async def _read(self, name: str, engine: AsyncEngine) -> Database:
         from sqlalchemy.exc import SQLAlchemyError
 
-        from actorkit.projection.kept import has_projections
+        from actorkit.projection.database.kept import has_projections
         from actorkit.queries.projections import list_projections, projection_lags
 
         try:

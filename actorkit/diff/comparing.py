@@ -23,7 +23,7 @@ from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import RunSearch
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.recovery import recover
 from actorkit.queries.changes import changes
 from actorkit.serialization.call_schemas import conflicts, unsent_fields
 from actorkit.serialization.sealed import with_sealed_hidden

@@ -29,8 +29,8 @@ from actorkit.journal.archive.loading import LOCATION_VARIABLE
 from actorkit.journal.archive.locations import parse_location
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
+from actorkit.persistence.checks.known_schemas import check_schemas, modules_of
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_schemas import check_schemas, modules_of
 from actorkit.serialization import models
 from actorkit.serialization.call_schemas import value_schema
 from actorkit.serialization.model_types import name_of

@@ -26,7 +26,7 @@ from actorkit.journal.removal import newest_origin
 from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
-from actorkit.persistence.stream_starts import Deleted
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.problems import Problem
 from actorkit.sharding.event_envelope import EventEnvelope
 

@@ -48,7 +48,7 @@ from actorkit.limits.watcher import Watcher
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.workflow.per_node.pauses import Pauses
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_message

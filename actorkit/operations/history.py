@@ -12,7 +12,7 @@ import msgspec
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history
-from actorkit.persistence.snapshots import encode_state
+from actorkit.persistence.recovering.snapshots import encode_state
 from actorkit.transactions.history import TransactionReader, TransactionSummary, entry_as_json
 
 _PAGE_EVENTS: Final = 100

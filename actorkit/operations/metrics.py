@@ -25,7 +25,7 @@ from actorkit.load.shedding import LoadShedder
 from actorkit.operations.attention import Attention
 from actorkit.operations.partitions import PartitionHealth, known_health
 from actorkit.outbox.relays import AnyRelay
-from actorkit.persistence.services import Counters
+from actorkit.persistence.handling.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.retention.retention import Retention

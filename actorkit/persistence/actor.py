@@ -20,9 +20,9 @@ from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 from actorkit.persistence.reminders import AHEAD_UTC, set_reminder
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 
 S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)

@@ -15,11 +15,12 @@ from actorkit.errors import CallError, DeclarationError, HandlerFailed, Overload
 from actorkit.ids import Origin, PersistenceId, Trace, event_link
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Sending, Settlement
 from actorkit.logs import here
-from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
+from actorkit.persistence.checks.direct_changes import ChangeChecks, Watch
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.direct_changes import ChangeChecks, Watch
 from actorkit.persistence.events import Event, unstorable
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.records import (
     StoredReminder,
     call_checksum,
@@ -27,12 +28,11 @@ from actorkit.persistence.records import (
     encode_rejection,
     encode_stored_call,
 )
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.checks import are_checks_in_force, broken_check, predates_checks
 from actorkit.serialization.encoding import check_size
 
 if TYPE_CHECKING:
-    from actorkit.persistence.undo_log import UndoLog
+    from actorkit.persistence.recovering.undo_log import UndoLog
 
 
 _COMMAND_MAX_BYTES: Final = 32_000_000

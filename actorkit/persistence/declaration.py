@@ -20,9 +20,15 @@ from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import (
+    DELETED,
+    STREAM_START_NAMES,
+    Deleted,
+    EntityCodec,
+    stream_start_appliers,
+)
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES, Deleted, EntityCodec, stream_start_appliers
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.schemas import Schema, encode_schema, schema_of
 from actorkit.serialization.signatures import Signature

@@ -17,10 +17,10 @@ from actorkit.persistence.commands import EntityReference, HandlerDeclaration
 from actorkit.persistence.decision import Decision, current_decision
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
+from actorkit.persistence.extension.stream_starts import StartsStream
 from actorkit.persistence.kinds import COMMAND
 from actorkit.persistence.messages import BUILT_IN_COMMANDS
 from actorkit.persistence.reminders import set_reminder
-from actorkit.persistence.stream_starts import StartsStream
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 

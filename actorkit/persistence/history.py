@@ -23,9 +23,9 @@ from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
 from actorkit.persistence.records import decode_metadata
-from actorkit.persistence.recovery import Recovery, recover
-from actorkit.persistence.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.recovering.recovery import Recovery, recover
 from actorkit.serialization import models, zones
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import with_sealed_hidden

@@ -5,7 +5,7 @@
     @published(indexes=[by("region"), by_window("starts_at", "ends_at")])
     def availability(self) -> PoolView | None: ...
 
-``actorkit.readmodel.index`` implements the indexes.
+``actorkit.readmodel.reading.index`` implements the indexes.
 """
 
 from __future__ import annotations

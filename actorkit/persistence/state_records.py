@@ -22,10 +22,10 @@ from actorkit.logs import here
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event, EventMeta
+from actorkit.persistence.extension.stream_starts import DELETED, STATE_RECORD, EntityCodec, StartsStream
 from actorkit.persistence.newer_fields import NewerFields, find_newer_fields
 from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import DELETED, STATE_RECORD, EntityCodec, StartsStream
 from actorkit.serialization import plain, zones
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import Encoding

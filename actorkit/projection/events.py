@@ -15,10 +15,10 @@ from actorkit.journal.engine.checksums import DAMAGED, check_sound
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.state import State
 from actorkit.persistence.state_records import StateType
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.sharding.region import declared_types
 from actorkit.transactions.records import is_transaction_id
 

@@ -18,16 +18,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
-from actorkit.projection.children import Call, fold_children, slices_of
-from actorkit.projection.columns import Columns, is_text
+from actorkit.projection.database.isolation import Isolation
+from actorkit.projection.database.kept import CHILDREN_OF, KEEPS_ROWS, STATE, is_passing
+from actorkit.projection.database.names import quoted
+from actorkit.projection.database.postgres_names import RUNNING
 from actorkit.projection.events import FailedEvent, Sources
-from actorkit.projection.fold import fold
-from actorkit.projection.isolation import Isolation
-from actorkit.projection.kept import CHILDREN_OF, KEEPS_ROWS, STATE, is_passing
-from actorkit.projection.names import quoted
-from actorkit.projection.postgres_names import RUNNING
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
-from actorkit.projection.row_store import ChildStore, RowStore
+from actorkit.projection.rows.children import Call, fold_children, slices_of
+from actorkit.projection.rows.columns import Columns, is_text
+from actorkit.projection.rows.fold import fold
+from actorkit.projection.rows.row_store import ChildStore, RowStore
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, deletes_rows
 from actorkit.transactions.shares import transaction_id

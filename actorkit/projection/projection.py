@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
+from actorkit.projection.database.names import versioned_name
 from actorkit.projection.events import EventHandler, handlers_of
-from actorkit.projection.names import versioned_name
 
 _DECLARED: Final = "actorkit.declared"
 

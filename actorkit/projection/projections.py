@@ -21,15 +21,15 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.projection.engine import engine_of
-from actorkit.projection.event_sources import EventSource, NodeShards, ProjectionHost
-from actorkit.projection.layout import prepare
-from actorkit.projection.migrations import migrate
-from actorkit.projection.ordered import OrderedProjector
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.migrations import migrate
+from actorkit.projection.database.progress import Progress
+from actorkit.projection.logs.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.outputs import Output, Rows, output_of
-from actorkit.projection.progress import Progress
 from actorkit.projection.projection import AtLeastOnce, Projection
-from actorkit.projection.projector import Projector
+from actorkit.projection.running.layout import prepare
+from actorkit.projection.running.ordered import OrderedProjector
+from actorkit.projection.running.projector import Projector
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.write_tokens import Scope, token_of

@@ -15,8 +15,8 @@ from msgspec import field
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import Children, EventHandler, handlers_of
 
 _OWN: Final = frozenset({"table_name", "table_version", "key_name", "version_name", "handlers", "entity", "indexes"})

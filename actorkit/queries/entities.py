@@ -14,11 +14,11 @@ from actorkit.journal.partitioned.groups import missing_partitions
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.browsing import browser_of, last_sequence
 from actorkit.journal.removal import newest_origin
+from actorkit.persistence.checks.known_schemas import modules_of
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
 from actorkit.persistence.history import plain
-from actorkit.persistence.known_schemas import modules_of
 from actorkit.persistence.records import Metadata, decode_metadata
-from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.values import decoded, microseconds_of, time_of

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.persistence.history import plain
-from actorkit.persistence.snapshots import encode_state
+from actorkit.persistence.recovering.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
 from actorkit.serialization.sealed import Sealed
 

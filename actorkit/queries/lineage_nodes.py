@@ -10,8 +10,8 @@ import msgspec
 
 from actorkit.errors import EventError
 from actorkit.journal.records import PendingRow, Recorded, RefusedCall
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import EXPLANATIONS, Participant, StoredTransaction

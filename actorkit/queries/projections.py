@@ -12,10 +12,10 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.projection.handler_code import changed_handlers
-from actorkit.projection.health import journal_problem
-from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, Followed
-from actorkit.projection.reading import oldest_unread
+from actorkit.projection.database.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, Followed
+from actorkit.projection.logs.reading import oldest_unread
+from actorkit.projection.running.handler_code import changed_handlers
+from actorkit.projection.running.health import journal_problem
 from actorkit.queries.values import decoded, time_of
 
 _ID_MAX: Final = (1 << 63) - 1

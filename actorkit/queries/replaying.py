@@ -12,10 +12,10 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.events import event_at
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.recovery import Recovery
-from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_in_slices
-from actorkit.persistence.stream_starts import STREAM_START_NAMES
-from actorkit.persistence.undo_policy import is_exact_copy
+from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.recovering.recovery import Recovery
+from actorkit.persistence.recovering.snapshots import event_digest, next_snapshot, restore_in_slices
+from actorkit.persistence.recovering.undo_policy import is_exact_copy
 
 _PAGE_EVENTS: Final = 2_500
 _CACHE_MAX_BYTES: Final = 32 << 20

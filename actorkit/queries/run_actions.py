@@ -16,7 +16,7 @@ from actorkit.call_context import capture
 from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import HandlerDeclaration
-from actorkit.persistence.key_filter import keys_window_us
+from actorkit.persistence.handling.key_filter import keys_window_us
 from actorkit.workflow.model.failures import EXHAUSTED
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.state import OPEN_PHASES, Phase

@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.browsing import browser_of
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, decode_metadata
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.recovery import recover
 from actorkit.queries.entities import stream_types, workflow_names
 from actorkit.queries.operators import operator_of
 from actorkit.queries.values import decoded, microseconds_of, time_of

@@ -10,10 +10,10 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
 from actorkit.readmodel.conditions import id_set
-from actorkit.readmodel.guards import Guards
-from actorkit.readmodel.index import Entry
-from actorkit.readmodel.lww_map import LwwMap
-from actorkit.readmodel.search import SLICE
+from actorkit.readmodel.reading.guards import Guards
+from actorkit.readmodel.reading.index import Entry
+from actorkit.readmodel.reading.lww_map import LwwMap
+from actorkit.readmodel.reading.search import SLICE
 
 V = TypeVar("V")
 

@@ -18,10 +18,10 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, Unavailable
 from actorkit.logs import get_logger
 from actorkit.persistence.indexes import Declared
-from actorkit.readmodel.guards import Connection
-from actorkit.readmodel.index import Entry, Indexes
-from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.presence_state import SLICE, PresenceAck, PresenceBatch, PresenceState, Write
+from actorkit.readmodel.reading.guards import Connection
+from actorkit.readmodel.reading.index import Entry, Indexes
+from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent

@@ -12,13 +12,13 @@ from typing import Any, Final, Generic, TypeVar, overload
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import check_field
 from actorkit.readmodel.conditions import ANY, Anything, id_set
-from actorkit.readmodel.guards import Connection, Guards
-from actorkit.readmodel.index import ByRange, Condition
-from actorkit.readmodel.live_pages import LivePage
-from actorkit.readmodel.long_pages import Walked
-from actorkit.readmodel.lww_map import LwwMap
-from actorkit.readmodel.pages import Order, Page, Place, ReadOnlyEntries
-from actorkit.readmodel.search import SLICE, Filter, Search, TooLong, prepare_to_grow
+from actorkit.readmodel.reading.guards import Connection, Guards
+from actorkit.readmodel.reading.index import ByRange, Condition
+from actorkit.readmodel.reading.live_pages import LivePage
+from actorkit.readmodel.reading.long_pages import Walked
+from actorkit.readmodel.reading.lww_map import LwwMap
+from actorkit.readmodel.reading.pages import Order, Page, Place, ReadOnlyEntries
+from actorkit.readmodel.reading.search import SLICE, Filter, Search, TooLong, prepare_to_grow
 
 V = TypeVar("V")
 

@@ -12,11 +12,11 @@ from typing import Any, Final, Generic, TypeVar
 from actorkit.errors import ConfigurationError
 from actorkit.readmodel.changes import Changes
 from actorkit.readmodel.conditions import ANY, Anything, id_set, is_condition
-from actorkit.readmodel.guards import Connection, Guards
-from actorkit.readmodel.index import Entry, Found
-from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.query import Query
-from actorkit.readmodel.search import SLICE, Filter, Search, prepare_to_grow
+from actorkit.readmodel.reading.guards import Connection, Guards
+from actorkit.readmodel.reading.index import Entry, Found
+from actorkit.readmodel.reading.lww_map import LwwMap
+from actorkit.readmodel.reading.search import SLICE, Filter, Search, prepare_to_grow
 
 T = TypeVar("T")
 V = TypeVar("V")

@@ -28,10 +28,10 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.records import Oldest, OldestQuery
 from actorkit.journal.removal import PendingOrigin, Removal
-from actorkit.persistence.key_filter import keys_window_us
-from actorkit.persistence.resent_calls import STATES_KEPT_S
+from actorkit.persistence.extension.stream_starts import DELETED
+from actorkit.persistence.handling.key_filter import keys_window_us
+from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
 from actorkit.persistence.state_records import STATE_MAX_BYTES
-from actorkit.persistence.stream_starts import DELETED
 from actorkit.retention.sweeper import LISTED_AT_ONCE, Job, Sweeper
 from actorkit.retention.trimming import StatesRemoval, Trimmer
 from actorkit.sharding.shard import Shard

@@ -32,7 +32,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.retention.latest_states import StateSweeper
 from actorkit.retention.sweeper import INTERVAL_MAX_S, Job, Sweeper
 from actorkit.retention.trimming import ReadRun, Trimmer

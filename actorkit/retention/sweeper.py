@@ -17,7 +17,7 @@ from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Feature
 from actorkit.journal.removal import Removal
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.retention.trimming import ReadRun, Trimmer
 from actorkit.sharding.region import Region
 

@@ -17,11 +17,11 @@ from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import Oldest, OldestQuery
 from actorkit.journal.removal import Removal, gaps_at, gaps_of
-from actorkit.persistence.key_filter import keys_window_us
-from actorkit.persistence.keys import RESENT_WINDOW_MIN_US
+from actorkit.persistence.extension.stream_starts import DELETED, STATE_RECORD, STREAM_START_NAMES
+from actorkit.persistence.handling.key_filter import keys_window_us
+from actorkit.persistence.handling.keys import RESENT_WINDOW_MIN_US
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.persistence.stream_starts import DELETED, STATE_RECORD, STREAM_START_NAMES
 from actorkit.transactions.records import ID_PREFIX
 from actorkit.transactions.shares import transaction_id
 

@@ -19,7 +19,7 @@ from actorkit.ids import NO_TRACE
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
 from actorkit.schedules.agreement import is_in_force
 from actorkit.schedules.cron import SchedulePlan, first_tick_from, is_tick, newest_ticks, ticks_after, with_tick

@@ -25,7 +25,7 @@ from actorkit.errors import ActorFailed, CallError, OutcomeUnknown, Overloaded, 
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.failures import failure_of
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.sharded.activation import Activation, StopReason
 from actorkit.sharded.counts import Counts
 from actorkit.sharded.declaration import SHARDED_COMMAND, SHARDED_QUERY, ShardedType

@@ -14,7 +14,7 @@ from actorkit._util.tasks import Tasks, log_crash
 from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
 from actorkit.logs import get_logger
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 
 _log = get_logger("actorkit.sharded")
 _SHARED_BY_MAX: Final = 4_096

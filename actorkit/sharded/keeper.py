@@ -18,10 +18,10 @@ from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
+from actorkit.persistence.extension.stream_starts import STATE_RECORD
 from actorkit.persistence.state import State
 from actorkit.persistence.state_actor import StateActor
 from actorkit.persistence.state_records import StateType
-from actorkit.persistence.stream_starts import STATE_RECORD
 
 S = TypeVar("S", bound=State)
 

@@ -10,9 +10,9 @@ from typing import Any, Final, Protocol
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
 from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.calls import Call
+from actorkit.persistence.extension.stream_starts import STATE_RECORD
 from actorkit.persistence.newer_fields import NewerFields
 from actorkit.persistence.state_records import STATE_MAX_BYTES, StateType
-from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.sharded.keeper import Ticket
 from actorkit.sharded.turn import current_turn, watch_unsent
 from actorkit.sharding.shard import Shard

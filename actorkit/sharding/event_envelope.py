@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Generic, TypeVar
 
-from actorkit.persistence.stream_starts import Deleted
+from actorkit.persistence.extension.stream_starts import Deleted
 
 E_co = TypeVar("E_co", covariant=True)
 

@@ -73,7 +73,7 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     driver: tuple[_Count, _Count] | None = None
     """Set if the calling node makes the call as the owner of a shard: that shard's number and the node's tenure.
 
-    The receiver uses it to reject a late call from that shard's former owner. ``persistence/fencing.py`` calls this
+    The receiver uses it to reject a late call from that shard's former owner. ``fencing.py`` calls this
     pair a fence. The field keeps its name from the released protocol.
     """
     stamp: _Count = 0

@@ -10,9 +10,9 @@ from typing import Any
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
+from actorkit.persistence.extension.fencing import FENCED_OFF, FenceChecks
 from actorkit.persistence.failures import unreadable_reply
-from actorkit.persistence.fencing import FENCED_OFF, FenceChecks
-from actorkit.persistence.stamps import Stamps
+from actorkit.persistence.handling.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting

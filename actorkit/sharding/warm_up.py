@@ -22,7 +22,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ActorkitError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting

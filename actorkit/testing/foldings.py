@@ -17,7 +17,7 @@ from typing import Any, Final
 from actorkit.analysis.set_order import find_use_of_set_order
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
+from actorkit.persistence.recovering.snapshots import describe_round_trip_loss, encode_state
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.plain import is_private

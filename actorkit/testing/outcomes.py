@@ -11,9 +11,9 @@ from actorkit.errors import DeclarationError, Rejected
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.testing.rehearsal import Rehearsed, Reminded, Setting
 from actorkit.testing.rendering import differences, indented, mismatch, numbered, shown
 from actorkit.testing.requests import call_of, expected_call, same_call, told

@@ -19,14 +19,14 @@ from actorkit.errors import HandlerFailed, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.checks.direct_changes import ChangeChecks
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
-from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.events import Event
+from actorkit.persistence.extension.stream_starts import DELETED
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.records import decode_stored_call
 from actorkit.persistence.state_records import StateType
-from actorkit.persistence.stream_starts import DELETED
 from actorkit.testing.foldings import check_foldings, fold
 from actorkit.testing.requests import told
 

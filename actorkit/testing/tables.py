@@ -9,9 +9,9 @@ from actorkit.journal.protocols import Recorded
 from actorkit.node import ActorSystem
 from actorkit.persistence.events import Event
 from actorkit.persistence.records import Metadata, encode_metadata
-from actorkit.projection.children import calls_of, fold_children
-from actorkit.projection.fold import fold
 from actorkit.projection.outputs import Rows
+from actorkit.projection.rows.children import calls_of, fold_children
+from actorkit.projection.rows.fold import fold
 from actorkit.projection.table import Table
 from actorkit.testing.given import START_US
 

@@ -32,7 +32,7 @@ from actorkit._util.deadlines import TICKS_PER_S, Deadlines
 from actorkit.errors import Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from actorkit.transactions.hops import HOP_SIGNATURE, CheckedHop, Hop, Rank, Verdict
 from actorkit.transactions.layouts import Layouts
 from actorkit.transactions.order import Loads

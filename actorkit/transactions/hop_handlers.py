@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.persistence.calls import NOWHERE, Call, Handler
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Stop, Verdict, pid_of, stored_verdict

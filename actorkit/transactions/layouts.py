@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from actorkit.errors import JournalError
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.transactions.records import Layout
 
 _log = structlog.get_logger("actorkit.transactions")

@@ -42,9 +42,9 @@ from actorkit.errors import (
 from actorkit.journal.records import Append, Appended, AppendResult, Feature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import without_frames
-from actorkit.persistence.entity import Entity
 from actorkit.persistence.failures import checked_rejection
-from actorkit.persistence.output_gate import Answer
+from actorkit.persistence.handling.entity import Entity
+from actorkit.persistence.handling.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import HOLD_MIN_S, Hop, Verdict, again, pid_of

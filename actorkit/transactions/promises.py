@@ -20,9 +20,9 @@ from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import GUARD, Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
-from actorkit.persistence.ownership import ShardOwnership
+from actorkit.persistence.extension.ownership import ShardOwnership
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.persistence.records import decode_metadata, encode_metadata, with_transaction
-from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import TransactionRecord, decode_record, encode_record, record_for
 

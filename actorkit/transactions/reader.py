@@ -24,7 +24,7 @@ from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.journal.records import Append
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.decision import without_frames
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import Hop, Verdict, again
 from actorkit.transactions.participant import Participant

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
+from actorkit.persistence.recovering.undo_log import UndoLog
 from actorkit.persistence.state_records import StateType
-from actorkit.persistence.undo_log import UndoLog
 
 _COPIED_MAX_BYTES: Final = 100_000
 """A larger state is not copied, because copying costs every transaction, and recovering costs only the aborted ones."""

@@ -38,7 +38,7 @@ from actorkit.transactions.records import TransactionRecord
 from actorkit.write_tokens import current_block
 
 if TYPE_CHECKING:
-    from actorkit.persistence.services import EntityServices
+    from actorkit.persistence.handling.services import EntityServices
 
 _BACKOFF_FIRST_S: Final = 0.004
 _BACKOFF_MAX_S: Final = 0.1

@@ -13,13 +13,13 @@ from actorkit.errors import CallError, HandlerFailed, Rejected, Unavailable
 from actorkit.journal.engine.checks import refusals
 from actorkit.journal.records import GUARD, Append, Feature, Promise
 from actorkit.logs import here
-from actorkit.persistence.appends import append_of
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT
-from actorkit.persistence.entity import Entity
-from actorkit.persistence.kept_state import Change
+from actorkit.persistence.handling.appends import append_of
+from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
+from actorkit.persistence.recovering.kept_state import Change
 from actorkit.spans import tracing
 from actorkit.transactions.api import SIZE_MAX_BYTES
 from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of

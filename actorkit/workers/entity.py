@@ -18,10 +18,10 @@ from actorkit.ids import NO_TRACE
 from actorkit.limits.entity import batches, is_full
 from actorkit.limits.rules import grant_time_us, has_room, token_at_us
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.workers.backlog import Backlog, Need, is_suspect
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.monitor import Heard, PoolMonitor, monitor_of

@@ -144,7 +144,7 @@ async def read_pool(store: Store, name: str, *, key: str | None = None, limit: i
 async def _stored_pool(store: Store, name: str) -> PoolState | None:
     # Every module that declares a pool imports this one, and declaring the entity types is slow.
     from actorkit.persistence.declaration import entity_type_of
-    from actorkit.persistence.recovery import recover
+    from actorkit.persistence.recovering.recovery import recover
     from actorkit.workers.entity import PoolEntity
 
     stream = str(PersistenceId.checked(POOL_TYPE, name))

@@ -24,7 +24,7 @@ import psutil
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, ShardedActor, State, StateActor, applies, command, logs
-from actorkit.persistence.resent_calls import STATES_KEPT_S
+from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
 from bench.measure import interleaved, result, scratch
 from bench.postgres.costs import server_cpu_s
 from tests.support.postgres import PostgresServer, running_server

@@ -25,7 +25,7 @@ import sqlalchemy as sa
 import actorkit
 from actorkit import ActorSystem
 from actorkit.projection import Projections
-from actorkit.projection.kept import CURSOR
+from actorkit.projection.database.kept import CURSOR
 from bench.commands.durable_commands import ENTITIES, commands
 from bench.measure import interleaved, resident_mib, result, scratch
 from bench.pools import Counter

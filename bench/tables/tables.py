@@ -27,8 +27,8 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, encode_metadata
 from actorkit.projection import Projections, ProjectionSettings, Table, key, on
-from actorkit.projection.engine import engine_of
-from actorkit.projection.kept import upsert
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.kept import upsert
 from bench.measure import interleaved, result, scratch
 from tests.support.postgres import running_server
 

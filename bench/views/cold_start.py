@@ -18,7 +18,7 @@ import actorkit
 from actorkit import ActorSystem, SystemSettings
 from actorkit.cluster import ClusterSettings
 from actorkit.journal.urls import journal_from_url
-from actorkit.readmodel.checkpoint_rows import ROW_TYPE
+from actorkit.readmodel.recovery.checkpoint_rows import ROW_TYPE
 from bench.http.servers import free_port, process
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool

@@ -31,10 +31,10 @@ import msgspec
 # This file also runs on other checkouts, so it imports nothing from bench.
 from actorkit import Event, PersistentActor, State, applies, by, by_each, by_range, by_window, published
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import NOTHING
-from actorkit.readmodel.tables import ReadModelCounters, Tables
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import NOTHING
+from actorkit.readmodel.replication.tables import ReadModelCounters, Tables
 
 THIS_TREE = Path(__file__).resolve().parents[2]
 SHARDS = 256
@@ -204,7 +204,8 @@ def _resident_bytes() -> int:
 
 def _measured(tree: Path, case: str, entries: int) -> dict[str, float]:
     view, role = case.split(":")
-    command = [sys.executable, "-P", __file__, "--entries", str(entries), "--child"]
+    # Each tree runs its own copy of this file, which imports private modules.
+    command = [sys.executable, "-P", str(tree / "bench/views/memory.py"), "--entries", str(entries), "--child"]
     env = {**os.environ, "PYTHONPATH": str(tree)}
     with TemporaryFile() as documents:
         if role == "peer":

@@ -19,8 +19,8 @@ from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.readmodel.documents import NOTHING
 from actorkit.readmodel.read_model import ReadModel
+from actorkit.readmodel.replication.documents import NOTHING
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
 from actorkit.remoting import PROTOCOL_VERSIONS

@@ -19,7 +19,7 @@ import msgspec
 import actorkit
 from actorkit import View, by, by_each, by_range
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 from bench.measure import interleaved, result
 from tests.support.postgres import running_server
 

@@ -15,7 +15,7 @@ from actorkit import ActorSystem, CallError, SystemSettings
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.kafka import KafkaSink
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from tests.alerts.app import DEFECTS, AlertShelf, AlertSold, AlertTill, scenario
 from tests.archive.kit import LastYear, archive
 from tests.replication.kit import cli

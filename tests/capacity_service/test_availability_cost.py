@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from actorkit.readmodel.index import _KeysInRange
+from actorkit.readmodel.reading.index import _KeysInRange
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.views import Filter

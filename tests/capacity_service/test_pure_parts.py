@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from actorkit.problems import Problem
 from actorkit.readmodel import View
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.requests import (

@@ -14,7 +14,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Recorded, ShardStatus, StoredSnapshot
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.snapshots import encode_snapshot, event_digest
+from actorkit.persistence.recovering.snapshots import encode_snapshot, event_digest
 from actorkit.testing.checkers import (
     Contents,
     Recorder,

@@ -7,7 +7,7 @@ import re
 from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.readmodel.index import Entry
+from actorkit.readmodel.reading.index import Entry
 from actorkit.testing.checkers import (
     Reading,
     Seen,

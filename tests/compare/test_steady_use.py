@@ -8,7 +8,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.journal.settings import PostgresSettings
-from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS
+from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.transactions.verifying import verify_journal

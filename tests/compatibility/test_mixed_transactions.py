@@ -122,7 +122,7 @@ async def test_transact_is_refused_beside_0_5_0_which_reads_its_records_after_a_
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
 async def test_only_a_setting_ends_the_rollback_of_a_journal_with_old_transactions(tmp_path, url, monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.features._RETRY_AFTER_S", 0)
+    monkeypatch.setattr("actorkit.persistence.extension.features._RETRY_AFTER_S", 0)
     old_node = partial(old, unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(shared_tills), url)
     compact = replace(SETTINGS, persistence=replace(SETTINGS.persistence, compact_transactions=True))
     async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.readmodel import replicator
+from actorkit.readmodel.replication import replicator
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows

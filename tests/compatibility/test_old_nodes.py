@@ -298,7 +298,7 @@ async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_transactions_wait_for_an_old_node_and_then_keep_it_out(releases, version, url, monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.features._RETRY_AFTER_S", 0.5)
+    monkeypatch.setattr("actorkit.persistence.extension.features._RETRY_AFTER_S", 0.5)
     async with old(releases[version], OLD_BANK, url) as node, ActorSystem(url, name="new") as system:
         assert node.ready, node.said
         tills = [system.get(Till, f"t{n}") for n in range(32)]

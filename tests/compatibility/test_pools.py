@@ -22,7 +22,7 @@ def released(tmp_path_factory):
 
 
 async def test_pools_wait_for_an_old_node_continue_its_runs_and_then_keep_it_out(released, url, monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.features._RETRY_AFTER_S", 1.0)
+    monkeypatch.setattr("actorkit.persistence.extension.features._RETRY_AFTER_S", 1.0)
     async with mixed(released, url) as (node, system):
         new_id, worker = id_on(system, rolling, new=True), Worker(system, {POOL: 1})
         on_old, on_new = system.get(rolling, id_on(system, rolling, new=False)), system.get(rolling, new_id)

@@ -44,7 +44,7 @@ from actorkit import (
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
-from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS
+from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.serialization.encoding import Encoding

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import WRITES
-from actorkit.persistence import direct_changes
+from actorkit.persistence.checks import direct_changes
 from actorkit.testing import ActorSystems
 from tests.costs.scenarios import Scenario
 

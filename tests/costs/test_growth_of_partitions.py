@@ -6,9 +6,9 @@ from collections import Counter
 import pytest
 
 from actorkit import SystemSettings
-from actorkit.projection.cursors import Cursor
-from actorkit.projection.event_sources import NodeShards
-from actorkit.projection.partition_reader import PartitionReader
+from actorkit.projection.logs.cursors import Cursor
+from actorkit.projection.logs.event_sources import NodeShards
+from actorkit.projection.logs.partition_reader import PartitionReader
 from actorkit.testing.simulation.store import StoreConnection
 from tests.partitions.operated import Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in, outage

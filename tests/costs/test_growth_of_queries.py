@@ -11,8 +11,9 @@ import pytest
 
 from actorkit import View, by, by_each, by_range, by_window
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import after, at_least, before, between, one_of, totals
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel import after, at_least, before, between, one_of
+from actorkit.readmodel.reading import totals
+from actorkit.readmodel.reading.lww_map import LwwMap
 from tests.costs.counting import counted_calls
 
 pytestmark = pytest.mark.thorough

@@ -11,8 +11,8 @@ from itertools import product
 import pytest
 
 from actorkit import CallError, Event, PersistentActor, Rejected, State, applies, command, field, query
-from actorkit.persistence import slices
-from actorkit.persistence.snapshots import restore_state
+from actorkit.persistence.recovering import slices
+from actorkit.persistence.recovering.snapshots import restore_state
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes
 from tests.persistence.bulky_states import PLACES, holding
@@ -188,9 +188,9 @@ async def until_saved(system, count):
 
 
 def test_a_large_snapshot_is_made_and_read_in_slices_that_do_not_grow(monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.slices._SLICE_BYTES", 2_000)
-    monkeypatch.setattr("actorkit.persistence.slices._SLICE_PARTS", 200)
-    monkeypatch.setattr("actorkit.persistence.snapshots._LARGE_PARTS", 500)
+    monkeypatch.setattr("actorkit.persistence.recovering.slices._SLICE_BYTES", 2_000)
+    monkeypatch.setattr("actorkit.persistence.recovering.slices._SLICE_PARTS", 200)
+    monkeypatch.setattr("actorkit.persistence.recovering.snapshots._LARGE_PARTS", 500)
     # The count is per turn, and virtual time stands still while the test spins. So a pause lasts one turn.
     monkeypatch.setattr("actorkit.load.background.give_way", lambda worked_s: asyncio.sleep(0))
     assert 0 < most_bookings_made_in_one_turn(10 * N) <= 2 * most_bookings_made_in_one_turn(N)

@@ -3,7 +3,7 @@
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.projection.engine import engine_of
+from actorkit.projection.database.engine import engine_of
 from actorkit.projection.outputs import output_of
 from actorkit.projection.settings import ProjectionSettings
 from tests.costs.counting import counted_calls
@@ -42,7 +42,7 @@ async def test_named_children_cost_the_same_among_any_number(tmp_path, large):
 
 
 async def test_an_event_for_all_children_grows_with_their_number(tmp_path, monkeypatch):
-    monkeypatch.setattr("actorkit.projection.row_store._PAGE_ROWS", 10)
+    monkeypatch.setattr("actorkit.projection.rows.row_store._PAGE_ROWS", 10)
     few_calls, few_instructions = await cost(tmp_path, 30, [Reduced(1)])
     calls, instructions = await cost(tmp_path, 300, [Reduced(1)])
     assert calls <= 11 * few_calls

@@ -8,8 +8,8 @@ import pytest
 
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence import direct_changes
 from actorkit.persistence.calls import Call
+from actorkit.persistence.checks import direct_changes
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, stored_bytes
 from tests.transactions.bank import TooLittle, Wallet

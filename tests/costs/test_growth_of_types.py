@@ -11,7 +11,7 @@ import pytest
 
 from actorkit import SystemSettings
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.readmodel import checkpoint_rows
+from actorkit.readmodel.recovery import checkpoint_rows
 from actorkit.testing import ActorSystems
 from bench.commands.many_types import HANDLERS, exercise, load_types
 from tests.support.entity_classes import GENERATED

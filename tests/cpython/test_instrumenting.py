@@ -6,7 +6,7 @@ import pytest
 
 from actorkit import State, field
 from actorkit.analysis.purity import changes_implicitly
-from actorkit.persistence.undo_log import UndoLog
+from actorkit.persistence.recovering.undo_log import UndoLog
 
 
 class Base(State):

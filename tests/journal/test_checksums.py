@@ -15,7 +15,7 @@ from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_c
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import NewEvent
 from actorkit.journal.urls import journal_from_url
-from actorkit.persistence.activation import SHORT_EVENTS
+from actorkit.persistence.activating.activation import SHORT_EVENTS
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.retention.trimming import Trimmer

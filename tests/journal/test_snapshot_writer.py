@@ -7,7 +7,7 @@ import asyncio
 from actorkit.errors import JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import StoredSnapshot
-from actorkit.persistence.snapshot_writer import SnapshotWriter
+from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
 
 
 class FailingStore(MemoryJournal):

@@ -58,7 +58,7 @@ def test_journals_to_come(url: str) -> None:
 
 @pytest.mark.thorough
 def test_the_projections_database_and_the_vault_get_no_stray_text(tmp_path: Path) -> None:
-    engine_of = import_module("actorkit.projection.engine").engine_of
+    engine_of = import_module("actorkit.projection.database.engine").engine_of
     url = f"sqlite:///{tmp_path}/shop.db"
     for untidy in (f"{url} ", f"{url}\r", f'"{url}"'):
         assert engine_of(untidy).url.database == f"{tmp_path}/shop.db"

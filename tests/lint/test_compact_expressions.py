@@ -47,7 +47,7 @@ COUNTS_MAX = {
     "actorkit/remoting": 12,
     "actorkit/retention": 13,
     "actorkit/schedules": 76,
-    "actorkit/serialization": 120,
+    "actorkit/serialization": 119,
     "actorkit/sharded": 0,
     "actorkit/sharding": 19,
     "actorkit/sql": 19,

@@ -18,7 +18,7 @@ from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from tests.otel.app import OtelTill, OtelTotals, otel_settle
 from tests.support.waiting import until

@@ -492,7 +492,7 @@ async def test_many_due_reminders_build_no_queue_in_front_of_their_entitys_other
 ) -> None:
     if is_costly:
         # Costly calls use up the entity's time for one iteration after a few.
-        monkeypatch.setattr("actorkit.persistence.entity._CALLS_AT_ONCE", 3)
+        monkeypatch.setattr("actorkit.persistence.handling.entity._CALLS_AT_ONCE", 3)
     system = await nodes.start(journal)
     await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(1_000)))
     entity = system.region.memory.here[PersistenceId("courier.parrot", "a")]

@@ -11,9 +11,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit import ActorSystem, atomically
 from actorkit.projection import Projection, Projections, Table, key, on
-from actorkit.projection.cursors import Cursor
-from actorkit.projection.health import Health
-from actorkit.projection.partition_reader import PartitionReader
+from actorkit.projection.logs.cursors import Cursor
+from actorkit.projection.logs.partition_reader import PartitionReader
+from actorkit.projection.running.health import Health
 from actorkit.transactions.shares import transaction_id
 from tests.partitions.operated import SHARDS, Database, journal_of
 from tests.partitions.outages import Added, Tally, begun, faults, ids_in, outage, promptly

@@ -11,7 +11,7 @@ import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit._util.clock import SystemRandomness
-from actorkit.persistence.services import id_source
+from actorkit.persistence.handling.services import id_source
 from tests.persistence.kit import Nodes
 
 

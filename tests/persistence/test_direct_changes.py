@@ -23,7 +23,7 @@ from actorkit import (
     published,
     query,
 )
-from actorkit.persistence import direct_changes
+from actorkit.persistence.checks import direct_changes
 from actorkit.serialization.plain import Walk
 from actorkit.testing import ActorSystems, given
 from tests.persistence.kit import ScriptedJournal, outcome
@@ -187,7 +187,7 @@ def test_a_burst_is_sampled_and_every_later_call_is_watched():
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize("key", [0, 14, 29])
 async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, busy, key):
-    monkeypatch.setattr("actorkit.persistence.audit._WINDOW", 11)
+    monkeypatch.setattr("actorkit.persistence.checks.audit._WINDOW", 11)
     system = await nodes.start(snapshot_every_events=2)
     store = system.get(Store, "a")
     await store.stock(30)

@@ -10,7 +10,7 @@ import pytest
 from actorkit import HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.persistence.output_gate import OutputGate
+from actorkit.persistence.handling.output_gate import OutputGate
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import SHARDS, answered_after, pause, two
 from tests.persistence.kit import (

@@ -22,8 +22,8 @@ from actorkit import (
 from actorkit.errors import CallError, JournalUnavailable, OutcomeUnknown
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Conflict, Gone, Outdated, Refused
-from actorkit.persistence.kept_state import KeptState
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.kept_state import KeptState
+from actorkit.persistence.recovering.recovery import recover
 from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.transactions.holds import Holds

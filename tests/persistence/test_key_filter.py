@@ -13,7 +13,7 @@ from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import StreamStart
-from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS, KeyFilter
+from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS, KeyFilter
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.forwarding import ForwardingStore
 from tests.persistence.actors import Account

@@ -15,7 +15,7 @@ from actorkit import PersistentActor, command, query
 from actorkit.errors import CallError, HandlerFailed, JournalCorrupt, Overloaded
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.calls import Call
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from tests.persistence.actors import Account, AccountState, Noted, Put
 from tests.persistence.interleaving import pause, two
 from tests.persistence.kit import Nodes, lost_in_doubt, outcome, start, stored_without_answer, turns

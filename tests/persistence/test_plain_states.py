@@ -13,9 +13,14 @@ from actorkit import Rejected
 from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
 from actorkit.analysis.purity import may_change
 from actorkit.analysis.set_order import find_use_of_set_order
-from actorkit.persistence.audit import Audit
+from actorkit.persistence.checks.audit import Audit
 from actorkit.persistence.history import plain
-from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, encode_state, restore_in_slices, restore_state
+from actorkit.persistence.recovering.snapshots import (
+    UNDECODABLE_SNAPSHOT,
+    encode_state,
+    restore_in_slices,
+    restore_state,
+)
 from actorkit.testing import given
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
@@ -63,9 +68,9 @@ async def follow(nodes, module, steps, rng):
 
 
 def use_small_slices(monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.snapshots._LARGE_PARTS", 2)
-    monkeypatch.setattr("actorkit.persistence.slices._SLICE_PARTS", 2)
-    monkeypatch.setattr("actorkit.persistence.slices._SLICE_BYTES", 6)
+    monkeypatch.setattr("actorkit.persistence.recovering.snapshots._LARGE_PARTS", 2)
+    monkeypatch.setattr("actorkit.persistence.recovering.slices._SLICE_PARTS", 2)
+    monkeypatch.setattr("actorkit.persistence.recovering.slices._SLICE_BYTES", 6)
 
 
 @pytest.mark.verifies("P7")

@@ -17,10 +17,10 @@ from actorkit import PersistentActor, published
 from actorkit.errors import HandlerFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, RunNote
+from actorkit.persistence.activating.reconciliation import sort_answers
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.output_gate import Answer
-from actorkit.persistence.reconciliation import sort_answers
+from actorkit.persistence.handling.output_gate import Answer
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.storage.environment import RunRow

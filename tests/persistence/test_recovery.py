@@ -14,9 +14,9 @@ from actorkit import Event, PersistentActor, Rejected, State, applies, command, 
 from actorkit.errors import RecoveryFailed, VersionNotReached
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, NewEvent, StoredSnapshot, StreamStart
-from actorkit.persistence.recovery import recover
-from actorkit.persistence.snapshot_writer import SnapshotWriter
-from actorkit.persistence.snapshots import encode_snapshot, event_digest
+from actorkit.persistence.recovering.recovery import recover
+from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
+from actorkit.persistence.recovering.snapshots import encode_snapshot, event_digest
 from tests.persistence.actors import Account, AccountState
 from tests.persistence.kit import Nodes, ScriptedJournal, take_over, turns
 from tests.support.waiting import spin_until

@@ -13,7 +13,7 @@ from actorkit.errors import EventError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, EventPage, NewEvent
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.recovery import recover
 from tests.persistence.kit import take_over
 
 PAGE_EVENTS = 4

@@ -6,7 +6,7 @@ import pytest
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.records import Refused
-from actorkit.persistence.output_gate import land
+from actorkit.persistence.handling.output_gate import land
 from tests.persistence.actors import Account, Broke
 
 pytestmark = pytest.mark.thorough

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 from pydantic import BaseModel
 
-from actorkit.persistence import slices
-from actorkit.persistence.snapshots import encode_state, is_large
+from actorkit.persistence.recovering import slices
+from actorkit.persistence.recovering.snapshots import encode_state, is_large
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.model_types import storable

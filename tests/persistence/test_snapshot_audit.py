@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, published, query
 from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence import recovery
-from actorkit.persistence.recovery import Recovery
+from actorkit.persistence.recovering import recovery
+from actorkit.persistence.recovering.recovery import Recovery
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import ActorSystems
 

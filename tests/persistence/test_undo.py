@@ -21,7 +21,7 @@ from structlog.testing import capture_logs
 
 from actorkit import Event, HandlerFailed, PersistentActor, Rejected, State, applies, command, field, query
 from actorkit.analysis.purity import may_change
-from actorkit.persistence.undo_log import UndoLog
+from actorkit.persistence.recovering.undo_log import UndoLog
 from actorkit.testing import ActorSystems
 from tests.persistence.kit import outcome
 from tests.persistence.tidying import tidy

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, query
 from actorkit.analysis.ordering import fields_used_by_key
-from actorkit.persistence.snapshots import restore_state
+from actorkit.persistence.recovering.snapshots import restore_state
 from actorkit.testing import ActorSystems
 from examples.capacity_service.entity import Pool
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from actorkit import State, field
-from actorkit.persistence.undo_log import UndoLog
+from actorkit.persistence.recovering.undo_log import UndoLog
 
 pytestmark = pytest.mark.thorough
 

@@ -6,9 +6,9 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections, Table, key, on
+from actorkit.projection.database.kept import LISTS_SKIPPED
 from actorkit.projection.events import Sources
-from actorkit.projection.handler_code import HandlerCode, changed_handlers
-from actorkit.projection.kept import LISTS_SKIPPED
+from actorkit.projection.running.handler_code import HandlerCode, changed_handlers
 from tests.analysis.conftest import load  # noqa: F401 - a fixture
 from tests.projection.boxes import Box, Put
 from tests.projection.kit import cli, run

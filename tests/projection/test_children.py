@@ -21,15 +21,14 @@ from actorkit.projection import (
     ProjectionStopped,
     Table,
     child_key,
-    children,
     key,
     on,
-    row_store,
-    verifying,
 )
-from actorkit.projection.engine import engine_of
-from actorkit.projection.kept import STATE
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.kept import STATE
+from actorkit.projection.rows import children, row_store
+from actorkit.projection.tools import verifying
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.queries.projections import set_paused
 from tests.projection.boxes import ask, is_soon
 from tests.projection.carts import BROKEN, Added, Cart, Cleared, Filled, Line, Lines, Reduced, Removed, Replaced, change

@@ -15,9 +15,9 @@ from typing_extensions import TypeAliasType
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections
-from actorkit.projection.columns import Columns
-from actorkit.projection.engine import engine_of
-from actorkit.projection.row_store import RowStore
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.rows.columns import Columns
+from actorkit.projection.rows.row_store import RowStore
 from tests.projection.boxes import Box, Put
 from tests.projection.kit import table
 

@@ -7,8 +7,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
-from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on, verifying
-from actorkit.projection.verifying import verify_table
+from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
+from actorkit.projection.tools import verifying
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.queries.projections import dead_letters, resolve_dead_letters
 from tests.projection.boxes import ask
 from tests.retention.kit import MovableClock, Notebook, Noted
@@ -178,8 +179,8 @@ async def test_a_sink_that_has_caught_up_warns_again_when_it_lags(tmp_path, monk
     def lag_s(_):
         return shares_of_keep.pop(0) * Slip.__keep__.total_seconds() if shares_of_keep else 0.0
 
-    monkeypatch.setattr("actorkit.projection.gauges.Gauges.lag_s", lag_s)
-    monkeypatch.setattr("actorkit.projection.projector._CHECK_S", 0.01)
+    monkeypatch.setattr("actorkit.projection.running.gauges.Gauges.lag_s", lag_s)
+    monkeypatch.setattr("actorkit.projection.running.projector._CHECK_S", 0.01)
     async with ActorSystem("memory://", shards=1, entities=[Slip]) as system:
         with capture_logs() as logs:
             async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()]):

@@ -11,23 +11,14 @@ from structlog.testing import capture_logs
 
 from actorkit.cluster.member import Member, Status
 from actorkit.ids import NodeId
-from actorkit.projection import (
-    AtLeastOnce,
-    Cause,
-    Projection,
-    Projections,
-    ProjectionStopped,
-    Table,
-    event_sources,
-    key,
-    on,
-    projector,
-)
-from actorkit.projection.engine import engine_of
-from actorkit.projection.event_sources import NodeShards
-from actorkit.projection.kept import DATABASE, STATE, database_id
-from actorkit.projection.reading import ShardReader
-from actorkit.projection.sinks import copy_place
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionStopped, Table, key, on
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.kept import DATABASE, STATE, database_id
+from actorkit.projection.logs import event_sources
+from actorkit.projection.logs.event_sources import NodeShards
+from actorkit.projection.logs.reading import ShardReader
+from actorkit.projection.running import projector
+from actorkit.projection.tools.sinks import copy_place
 from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.nodes import IDS, SHARDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows

@@ -12,7 +12,7 @@ from prometheus_client import REGISTRY
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections, ProjectionStopped
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import Box, ask
 from tests.projection.kit import cli, run, table
 

@@ -15,7 +15,7 @@ from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections, ProjectionStopped
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.queries.projections import list_projections
 from tests.projection.hooks import Hook, follow
 from tests.replication.kit import cli

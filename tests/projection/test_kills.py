@@ -15,7 +15,7 @@ import sqlalchemy as sa
 
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from tests.projection.node import KINDS, Kinds, Steps, Tells, Totals
 from tests.support.postgres import PostgresServer, running_server
 

@@ -11,9 +11,9 @@ from actorkit import ActorSystem
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections
-from actorkit.projection.engine import engine_of
-from actorkit.projection.kept import CURSOR, LETTER, OWN, SCHEMA, STATE
-from actorkit.projection.migrations import SCHEMA_VERSION, migrate
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.kept import CURSOR, LETTER, OWN, SCHEMA, STATE
+from actorkit.projection.database.migrations import SCHEMA_VERSION, migrate
 from tests.projection.boxes import Sum
 
 pytestmark = pytest.mark.thorough

@@ -10,8 +10,10 @@ from prometheus_client import REGISTRY
 from actorkit import ActorSystem
 from actorkit.cluster.member import Member, Status
 from actorkit.ids import NodeId
-from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, event_sources, on, projector, rollbacks
-from actorkit.projection.event_sources import NodeShards
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, on
+from actorkit.projection.logs import event_sources
+from actorkit.projection.logs.event_sources import NodeShards
+from actorkit.projection.running import projector, rollbacks
 from actorkit.remoting.handshake import Since
 from tests.projection.kit import cli, run
 from tests.projection.nodes import IDS, Nodes

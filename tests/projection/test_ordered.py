@@ -7,8 +7,9 @@ import pytest
 
 from actorkit import ActorSystem, workflow
 from actorkit.persistence.records import stamp_of
-from actorkit.projection import Projections, ProjectionSettings, ProjectionStopped, causal
-from actorkit.projection.cursors import Cursor
+from actorkit.projection import Projections, ProjectionSettings, ProjectionStopped
+from actorkit.projection.logs import causal
+from actorkit.projection.logs.cursors import Cursor
 from actorkit.sharding import incoming, leases, router
 from tests.projection.boxes import ask
 from tests.projection.trail import Hopped, Stone, Trail, call_in_turn

@@ -8,12 +8,13 @@ from prometheus_client import REGISTRY
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, gauges, on
-from actorkit.projection.gauges import Gauges
+from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, on
 from actorkit.projection.kafka import KafkaSink
-from actorkit.projection.reading import heads_of
-from actorkit.projection.verifying import verify_table
-from actorkit.projection.verifying_topics import verify_topic
+from actorkit.projection.logs.reading import heads_of
+from actorkit.projection.running import gauges
+from actorkit.projection.running.gauges import Gauges
+from actorkit.projection.tools.verifying import verify_table
+from actorkit.projection.tools.verifying_topics import verify_topic
 from actorkit.queries.projections import dead_letters, list_projections, set_paused
 from tests.projection.boxes import Box, Put
 from tests.projection.broker import NOT_AUTHORIZED, NOT_ENOUGH_REPLICAS, UNKNOWN_TOPIC, Broker

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit import ActorSystem, Event
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, on
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from tests.projection.orders import Bill, History, Order, Ordered, Paid, Sales
 from tests.support.waiting import until
 

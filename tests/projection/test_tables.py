@@ -19,7 +19,7 @@ from actorkit import ActorSystem, field
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import Projections, Table, key, on
-from actorkit.projection.kept import LETTER, STATE
+from actorkit.projection.database.kept import LETTER, STATE
 from tests.projection.pools import Occupancy, Pool, Reserved, Wider, rows
 from tests.support.waiting import until
 

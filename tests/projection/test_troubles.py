@@ -24,8 +24,8 @@ from actorkit import ActorSystem, field
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
-from actorkit.projection.kept import LETTER
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.database.kept import LETTER
+from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import SWITCH, Box, Other, Put, Sum, ask, is_soon
 from tests.support.waiting import until
 

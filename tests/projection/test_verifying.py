@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, field
 from actorkit.cli.main import main
 from actorkit.projection import Projections, Table, key, on
-from actorkit.projection.kept import LETTER
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.database.kept import LETTER
+from actorkit.projection.tools.verifying import verify_table
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough

@@ -9,8 +9,8 @@ import actorkit
 from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
-from actorkit.projection.kept import CURSOR
-from actorkit.projection.progress import Progress
+from actorkit.projection.database.kept import CURSOR
+from actorkit.projection.database.progress import Progress
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ import msgspec
 
 from actorkit.persistence.indexes import by, by_each, by_range, by_window, declared_indexes
 from actorkit.readmodel import Query, View
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 
 
 class Post(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from actorkit import Event, PersistentActor, State, applies, command, published
 from actorkit.journal.records import EventPage, Recorded, StreamStart
-from actorkit.readmodel.journal_reader import JournalReader
+from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing.simulation.store import StoreConnection
 from actorkit.wire import Codec

@@ -7,13 +7,13 @@ from random import Random
 import msgspec
 import pytest
 
-from actorkit.readmodel import documents
-from actorkit.readmodel.anti_entropy import Send
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import NOTHING, Document, Update
-from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, Updates, Want
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication import documents
+from actorkit.readmodel.replication.anti_entropy import Send
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import NOTHING, Document, Update
+from actorkit.readmodel.replication.messages import Digest, DigestRequest, DocumentVersion, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.value_versions import value_version_of, versioned
 from tests.readmodel.village import GENERATION, Node, Village
 from tests.support.tiers import slow_after
 

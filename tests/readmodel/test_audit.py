@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.readmodel import audit
+from actorkit.readmodel.recovery import audit
 from actorkit.testing import Release
 from tests.readmodel.shop import settled
 

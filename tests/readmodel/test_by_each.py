@@ -16,8 +16,9 @@ from msgspec import Meta, defstruct
 from actorkit import PersistentActor, View, by, by_each, by_range, by_window, command, published
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import after, at_least, before, between, ordered
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel import after, at_least, before, between
+from actorkit.readmodel.reading import ordered
+from actorkit.readmodel.reading.lww_map import LwwMap
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.conditions import meets
 

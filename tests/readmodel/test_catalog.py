@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import NOTHING, Document, Update
-from actorkit.readmodel.messages import DocumentVersion
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import NOTHING, Document, Update
+from actorkit.readmodel.replication.messages import DocumentVersion
 
 ENTRY = {"pool/free/p": versioned(value_version_of(1, 1), b"\x07")}
 

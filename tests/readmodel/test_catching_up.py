@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.readmodel.catching_up import CatchingUp, Goal
+from actorkit.readmodel.replaying.catching_up import CatchingUp, Goal
 
 
 class Journal:

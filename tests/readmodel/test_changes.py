@@ -14,9 +14,9 @@ from msgspec import Struct
 
 from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import by, declared_indexes
-from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.changes import Change
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.change_log import ChangeLog
+from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import Account
 from tests.persistence.kit import Nodes

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.readmodel import checkpoint_rows, checkpoint_writer
-from actorkit.readmodel.checkpoint_rows import CheckpointRows
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
+from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
+from actorkit.readmodel.recovery.checkpoint_rows import CheckpointRows
 from actorkit.testing import SimulatedClusters
 from tests.partitions.lost_writes import lose_writes
 from tests.readmodel.rooms import (

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
-from actorkit.readmodel import checkpoint_rows, checkpoint_writer
+from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 from tests.readmodel.rooms import IDS, RoomWithoutView, book, booked, started
@@ -162,7 +162,7 @@ async def test_the_capacity_service_starts_without_a_replay(file, monkeypatch):
 
 KILLED = """
 import asyncio, os, signal, sys
-from actorkit.readmodel import checkpoint_rows, checkpoint_writer
+from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from tests.readmodel.rooms import IDS, book, started, stored_streams
 
 async def main():

@@ -17,10 +17,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pycrdt import Doc, Map
 
-from actorkit.readmodel import documents
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import Update
-from actorkit.readmodel.value_versions import sequence_of, value_version_in, value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import sequence_of, value_version_in, value_version_of, versioned
+from actorkit.readmodel.replication import documents
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import Update
 
 pytestmark = pytest.mark.thorough
 

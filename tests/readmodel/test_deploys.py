@@ -8,8 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from actorkit import SystemSettings
-from actorkit.readmodel import catching_up, journal_reader, replicator
-from actorkit.readmodel.journal_reader import JournalReader
+from actorkit.readmodel.replaying import catching_up, journal_reader
+from actorkit.readmodel.replaying.journal_reader import JournalReader
+from actorkit.readmodel.replication import replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.readmodel import shop
 from tests.readmodel.shop import (

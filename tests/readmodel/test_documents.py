@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from pycrdt import Doc, Map
 
 from actorkit.errors import UpdateRefused
-from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Version
-from actorkit.readmodel.messages import Updates
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication.documents import NOTHING, Copy, Document, Update, Version
+from actorkit.readmodel.replication.messages import Updates
 from actorkit.wire import Codec
 
 pytestmark = pytest.mark.dependency("pycrdt")

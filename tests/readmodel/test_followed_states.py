@@ -1,7 +1,7 @@
 """The bounds of the cache of states that a node follows."""
 
-from actorkit.persistence.recovery import Recovery
-from actorkit.readmodel.followed_states import FollowedStates
+from actorkit.persistence.recovering.recovery import Recovery
+from actorkit.readmodel.replaying.followed_states import FollowedStates
 
 
 def test_many_small_states_do_not_push_out_a_large_one():

@@ -7,8 +7,8 @@ import pytest
 
 from actorkit import PersistentActor, State, StateActor, applies, command, published
 from actorkit.errors import OutcomeUnknown
-from actorkit.readmodel import journal_reader
 from actorkit.readmodel.read_model import ReadModel
+from actorkit.readmodel.replaying import journal_reader
 from tests.readmodel import shop
 from tests.readmodel.shop import (
     IDS,

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from actorkit.readmodel.catching_up import CatchingUp, Goal
+from actorkit.readmodel.replaying.catching_up import CatchingUp, Goal
 
 pytestmark = pytest.mark.thorough
 

@@ -17,7 +17,7 @@ from actorkit import PersistentActor, published
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import Index, by, by_range, by_window, declared_indexes
 from actorkit.readmodel.conditions import after, at_least, at_most, before, between
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.conditions import meets
@@ -89,7 +89,7 @@ def test_what_is_found_is_what_looking_at_everything_finds(
         among = [key for key in expected if key in ids]
         assert list(values.find(question, ids=ids).entries) == among
         assert list(values.find(question, ids=ids, limit=limit).entries) == among[:limit]
-        with mock.patch("actorkit.readmodel.index._CHECKED_UNPLANNED_MAX", 0):  # the plans for larger views
+        with mock.patch("actorkit.readmodel.reading.index._CHECKED_UNPLANNED_MAX", 0):  # the plans for larger views
             assert list(values.find(question).entries) == expected
             assert list(values.find(question, ids=ids, limit=limit).entries) == among[:limit]
         cheap = [key for key in expected if values.entries[key].value.price in (0, 1)]

@@ -18,9 +18,9 @@ from tests.readmodel.blog import Post, Posts, all_ids
 
 @pytest.fixture
 def short_slices(monkeypatch):
-    for module in ["search", "totals", "query", "view", "changes", "long_pages"]:
+    for module in ["reading.search", "reading.totals", "query", "view", "changes", "reading.long_pages"]:
         monkeypatch.setattr(f"actorkit.readmodel.{module}.SLICE", 4)
-    monkeypatch.setattr("actorkit.readmodel.totals._SCANNED_MAX", 4)
+    monkeypatch.setattr("actorkit.readmodel.reading.totals._SCANNED_MAX", 4)
     monkeypatch.setattr("actorkit.readmodel.changes._CHECKED_AT_ONCE_MAX", 4)
 
 

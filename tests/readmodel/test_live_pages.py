@@ -14,8 +14,9 @@ import pytest
 
 from actorkit import PersistentActor, Presence, by_range, command, published
 from actorkit.errors import JournalUnavailable, Overloaded, Unavailable
-from actorkit.readmodel import LivePage, Page, View, at_least, one_of, totals
+from actorkit.readmodel import LivePage, Page, View, at_least, one_of
 from actorkit.readmodel.query import Query
+from actorkit.readmodel.reading import totals
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.blog import Post, Posts, all_ids
 from tests.support.waiting import until

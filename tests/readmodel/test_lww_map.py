@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.errors import Overloaded
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 
 KEYS = ["a", "b", "c"]
 STAMPS = st.sampled_from([sequence << 16 | view_version for sequence in range(7) for view_version in (1, 2)])

@@ -17,11 +17,12 @@ from actorkit import PersistentActor, by, by_each, by_range, by_window, publishe
 from actorkit._util import untracked
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import after, before, index, lww_map, ordered
-from actorkit.readmodel.documents import REMOVED
-from actorkit.readmodel.lww_map import LwwMap
-from actorkit.readmodel.tables import ReadModelCounters, Tables
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel import after, before
+from actorkit.readmodel.reading import index, lww_map, ordered
+from actorkit.readmodel.reading.lww_map import LwwMap
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication.documents import REMOVED
+from actorkit.readmodel.replication.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
 

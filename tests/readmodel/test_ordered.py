@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from actorkit.readmodel import ordered
-from actorkit.readmodel.ordered import Pairs, SortedKeys, keys_in_order
+from actorkit.readmodel.reading import ordered
+from actorkit.readmodel.reading.ordered import Pairs, SortedKeys, keys_in_order
 
 pytestmark = pytest.mark.thorough
 

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from actorkit.readmodel.documents import NOTHING, Copy, Document
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication.documents import NOTHING, Copy, Document
 
 pytestmark = [pytest.mark.thorough, pytest.mark.dependency("pycrdt")]
 

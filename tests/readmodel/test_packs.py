@@ -10,15 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import actorkit
-from actorkit.readmodel import documents, flush_pace, replicator
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import NOTHING, Update
-from actorkit.readmodel.flush_pace import FlushPace
-from actorkit.readmodel.messages import DigestRequest, Updates, Want
-from actorkit.readmodel.replicator import Replicator
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication import documents, flush_pace, replicator
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import NOTHING, Update
+from actorkit.readmodel.replication.flush_pace import FlushPace
+from actorkit.readmodel.replication.messages import DigestRequest, Updates, Want
+from actorkit.readmodel.replication.replicator import Replicator
+from actorkit.readmodel.replication.tables import Tables
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.tables import Tables
-from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from tests.readmodel.shop import IDS, Item, now, on, running, shown, stock_all, stocked
 from tests.readmodel.village import GENERATION, Village

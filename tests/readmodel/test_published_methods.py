@@ -9,7 +9,7 @@ from actorkit import PersistentActor, View, by, by_range, command, published, qu
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import declared_indexes
 from actorkit.readmodel import at_least
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.testing import given
 from tests.persistence.actors import AccountState, Put
 

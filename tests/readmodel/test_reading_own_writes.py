@@ -12,8 +12,8 @@ import actorkit
 from actorkit import CallError, OutcomeUnknown, Overloaded, Run, SystemSettings, command, published, workflow
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.read_model import ReadModel
+from actorkit.readmodel.replication.catalog import Catalog
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
 from actorkit.write_tokens import Scope, token_of

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.documents import REMOVED
-from actorkit.readmodel.replica import Replica
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.documents import REMOVED
+from actorkit.readmodel.replication.replica import Replica
 
 pytestmark = pytest.mark.thorough
 

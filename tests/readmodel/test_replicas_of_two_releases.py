@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
+from actorkit.readmodel.replication.catalog import Catalog
 
 pytestmark = pytest.mark.thorough
 

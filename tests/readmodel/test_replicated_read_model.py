@@ -14,10 +14,10 @@ import pytest
 from actorkit import ActorSystem, PersistentActor, SystemSettings, command, published
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable, OutcomeUnknown
 from actorkit.journal.protocols import Append, AppendResult, StoredSnapshot
-from actorkit.persistence import activation as opening
+from actorkit.persistence.activating import activation as opening
 from actorkit.persistence.published import Published
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.replicator import Replicator
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.replicator import Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.persistence.actors import AccountState, Put
 from tests.support.waiting import until

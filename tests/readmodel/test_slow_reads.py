@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.readmodel.journal_reader import JournalReader
-from actorkit.readmodel.replicator import Replicator
+from actorkit.readmodel.replaying.journal_reader import JournalReader
+from actorkit.readmodel.replication.replicator import Replicator
 from tests.partitions.lost_writes import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import (

@@ -6,8 +6,8 @@ import pytest
 
 from actorkit import PersistentActor, published
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.readmodel.tables import ReadModelCounters, Tables
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel.reading.value_versions import value_version_of, versioned
+from actorkit.readmodel.replication.tables import ReadModelCounters, Tables
 from tests.persistence.actors import AccountState, Put
 
 

@@ -11,7 +11,7 @@ from actorkit import ActorSystem, PersistentActor, command, published
 from actorkit.errors import DeclarationError, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ShardStatus
-from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import Account, AccountState, Broke, Put
 from tests.persistence.interleaving import pause, two

@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Prepare, Send
-from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.messages import Message, Updates
+from actorkit.readmodel.reading.value_versions import sequence_of, value_version_in, value_version_of, versioned
+from actorkit.readmodel.replication.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Prepare, Send
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.messages import Message, Updates
+from actorkit.readmodel.replication.tables import ReadModelCounters
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.tables import ReadModelCounters
-from actorkit.readmodel.value_versions import sequence_of, value_version_in, value_version_of, versioned
 from actorkit.testing.simulation.randomness import SeededRandomness
 from tests.support.virtual_time import VirtualTime
 

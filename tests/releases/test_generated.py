@@ -16,9 +16,9 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.records import EventPage
 from actorkit.persistence.history import actor_with
 from actorkit.persistence.published import Published
-from actorkit.persistence.recovery import Recovery
+from actorkit.persistence.recovering.recovery import Recovery
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.readmodel.tables import Tables
+from actorkit.readmodel.replication.tables import Tables
 from actorkit.serialization.exchange import Exchange
 from actorkit.testing import Release, SimulatedClusters
 from tests.releases.catalogue import CHANGES, GROUPS, sources

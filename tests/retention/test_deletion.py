@@ -21,7 +21,7 @@ from actorkit.errors import DeclarationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
 from actorkit.projection import Projections, Table, key, on
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.testing import given
 from tests.projection.boxes import ask
 from tests.retention.deleting import OFTEN, Search, WithOldNodes, reminders_of

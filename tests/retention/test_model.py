@@ -25,7 +25,7 @@ from actorkit.journal.archive import archive_journal
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.recovery import recover
 from actorkit.projection import Projections
 from actorkit.retention import retention, trimming
 from actorkit.testing.checkers import read_contents

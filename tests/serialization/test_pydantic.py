@@ -42,9 +42,9 @@ from actorkit.analysis.identity import identity_of_state
 from actorkit.errors import DeclarationError, IdempotencyKeyReused
 from actorkit.persistence.events import EventCodec
 from actorkit.persistence.history import plain
-from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
+from actorkit.persistence.recovering.snapshots import describe_round_trip_loss, encode_state
 from actorkit.projection import Table, key, on
-from actorkit.projection.columns import Columns
+from actorkit.projection.rows.columns import Columns
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.schemas import encode_schema, incompatibilities, schema_of
 from actorkit.serialization.signatures import Signature

@@ -36,7 +36,7 @@ from actorkit.errors import EventMismatch, HandlerFailed
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import EventForm
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.persistence.known_schemas import MODULE
+from actorkit.persistence.checks.known_schemas import MODULE
 from actorkit.testing.contract.kit import some_append, take_shards
 
 pytestmark = pytest.mark.thorough

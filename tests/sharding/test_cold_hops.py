@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import atomically
-from actorkit.persistence.activation import Activator
+from actorkit.persistence.activating.activation import Activator
 from tests.transactions.bank import Wallet
 
 pytestmark = pytest.mark.thorough

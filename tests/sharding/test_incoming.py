@@ -16,7 +16,7 @@ from actorkit.errors import MessageTooLarge, OutcomeUnknown, Overloaded
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.stamps import Stamps
+from actorkit.persistence.handling.stamps import Stamps
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from tests.persistence.actors import Account

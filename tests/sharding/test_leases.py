@@ -16,7 +16,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, Fenced, NewEvent
-from actorkit.persistence.stamps import Stamps
+from actorkit.persistence.handling.stamps import Stamps
 from actorkit.sharding.leases import LeaseKeeper
 from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings

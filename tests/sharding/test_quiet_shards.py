@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from actorkit import ActorSystem, atomically
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from tests.persistence.actors import Account
 
 pytestmark = pytest.mark.thorough

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from actorkit import OutcomeUnknown, Overloaded, Unavailable, atomically
-from actorkit.persistence.activation import Activator
+from actorkit.persistence.activating.activation import Activator
 from tests.transactions.bank import Wallet
 
 pytestmark = pytest.mark.thorough

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from actorkit import SystemSettings
 from actorkit.cluster import ClusterSettings
-from actorkit.persistence import warm_states
+from actorkit.persistence.activating import warm_states
 from actorkit.remoting.handshake import Since
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.slow_world import (

@@ -14,10 +14,10 @@ from unittest.mock import patch
 from actorkit import ActorSystem, Event, PersistentActor, State, SystemSettings, applies, command
 from actorkit.errors import CallError
 from actorkit.journal.engine.checks import INT64_MAX
-from actorkit.persistence import key_reads
-from actorkit.persistence.key_filter import KeyFilter
-from actorkit.persistence.key_reads import KeyLoader
-from actorkit.persistence.keys import Keys
+from actorkit.persistence.handling import key_reads
+from actorkit.persistence.handling.key_filter import KeyFilter
+from actorkit.persistence.handling.key_reads import KeyLoader
+from actorkit.persistence.handling.keys import Keys
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation.faults import swarm
 from actorkit.testing.simulation.node import NodeSettings

@@ -14,10 +14,10 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.fencing import FenceChecks
-from actorkit.persistence.keys import Keys
-from actorkit.persistence.output_gate import Answer, OutputGate
-from actorkit.persistence.resent_calls import ResentCalls
+from actorkit.persistence.extension.fencing import FenceChecks
+from actorkit.persistence.handling.keys import Keys
+from actorkit.persistence.handling.output_gate import Answer, OutputGate
+from actorkit.persistence.handling.resent_calls import ResentCalls
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard

@@ -15,7 +15,7 @@ from actorkit import ActorSystem, Client, Deleted, Sealed, State, StateActor, Va
 from actorkit.errors import ActorkitError
 from actorkit.http import Allow, Api
 from actorkit.journal.archive.archiver import archive_journal
-from actorkit.readmodel import checkpoint_rows, checkpoint_writer
+from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from tests.cli.kit import command as cli
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old

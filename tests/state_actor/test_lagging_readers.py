@@ -8,18 +8,9 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem, Deleted, PersistentActor, command, writes
 from actorkit.errors import DeclarationError
-from actorkit.projection import (
-    AtLeastOnce,
-    Cause,
-    Projection,
-    Projections,
-    ProjectionSettings,
-    Table,
-    key,
-    on,
-    projector,
-)
-from actorkit.projection.reading import ShardReader
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
+from actorkit.projection.logs.reading import ShardReader
+from actorkit.projection.running import projector
 from actorkit.retention import latest_states
 from tests.state_actor.kit import Booked, Count, Counter, Ledger, Sum, trimmed
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Deleted
 from actorkit.errors import DeclarationError
 from actorkit.projection import AtLeastOnce, Projections, Table, child_key, key, on
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.tools.verifying import verify_table
 from tests.state_actor.kit import Count, Counter, trimmed
 from tests.support.waiting import until
 

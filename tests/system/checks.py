@@ -20,7 +20,7 @@ from actorkit.journal.archive import Cleanup
 from actorkit.journal.parts import parts_of
 from actorkit.limits import read_limit
 from actorkit.projection import ProjectionStopped
-from actorkit.projection.health import WAITS
+from actorkit.projection.running.health import WAITS
 from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
 from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.queries.replaying import Replayer

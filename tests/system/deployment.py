@@ -29,7 +29,8 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
-from actorkit.readmodel import Hold, checkpoint_rows, checkpoint_writer
+from actorkit.readmodel import Hold
+from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from actorkit.retention import latest_states
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus

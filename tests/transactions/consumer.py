@@ -2,8 +2,8 @@
 
 from actorkit.errors import JournalUnavailable
 from actorkit.persistence.records import decode_metadata
-from actorkit.projection.cursors import Cursor
-from actorkit.projection.transactions import TransactionMerger
+from actorkit.projection.logs.cursors import Cursor
+from actorkit.projection.logs.transactions import TransactionMerger
 
 
 class Consumer:

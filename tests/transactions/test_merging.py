@@ -6,8 +6,8 @@ from itertools import groupby
 import pytest
 
 from actorkit.errors import JournalUnavailable
-from actorkit.projection.causal import CausalReader
-from actorkit.projection.cursors import Cursor
+from actorkit.projection.logs.causal import CausalReader
+from actorkit.projection.logs.cursors import Cursor
 from actorkit.transactions.records import Layout
 from actorkit.transactions.shares import transaction_id
 from tests.support.tiers import slow

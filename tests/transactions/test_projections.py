@@ -12,19 +12,10 @@ from actorkit import ActorSystem, Rejected, atomically
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
-from actorkit.projection import (
-    AtLeastOnce,
-    Cause,
-    Projections,
-    ProjectionSettings,
-    ProjectionStopped,
-    Table,
-    key,
-    on,
-    ordered,
-)
+from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, ProjectionStopped, Table, key, on
 from actorkit.projection.kafka import KafkaSink
-from actorkit.projection.verifying import verify_table
+from actorkit.projection.running import ordered
+from actorkit.projection.tools.verifying import verify_table
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.compatibility.history import unpack_release
 from tests.projection.boxes import ask
@@ -261,8 +252,8 @@ async def test_a_damaged_description_stalls_it_before_the_transaction(scribe, jo
 
 OLD = """
 import asyncio, sys
-from actorkit.projection.engine import engine_of
-from actorkit.projection.progress import Progress
+from actorkit.projection.database.engine import engine_of
+from actorkit.projection.database.progress import Progress
 
 async def main():
     engine = engine_of(sys.argv[1])

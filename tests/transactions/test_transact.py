@@ -31,7 +31,7 @@ from actorkit import (
     writes,
 )
 from actorkit.errors import DeclarationError
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from actorkit.testing import ActorSystems
 from actorkit.transactions.verifying import verify_journal
 from actorkit.write_tokens import _decode

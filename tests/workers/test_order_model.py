@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit import Rule, Workers
-from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
+from actorkit.persistence.recovering.snapshots import describe_round_trip_loss, encode_state
 from actorkit.testing import ActorSystems
 from actorkit.workers import entity
 from actorkit.workers.monitor import PoolMonitor

@@ -14,8 +14,8 @@ from actorkit.errors import EventError
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.events import event_at
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.extension.stream_starts import STATE_RECORD
 from actorkit.persistence.history import plain
-from actorkit.persistence.stream_starts import STATE_RECORD
 from actorkit.queries.entities import (
     Timeline,
     apply_record,

@@ -19,8 +19,8 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
-from actorkit.persistence.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.recovering.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.commits import Commit, Commits, stored_id, stored_result
 from actorkit.testing.checkers.contents import Contents, command_id_of, without_copies

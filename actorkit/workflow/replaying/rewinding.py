@@ -9,8 +9,8 @@ from actorkit.call_context import capture
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
-from actorkit.persistence.known_schemas import state_actor_names
-from actorkit.persistence.stream_starts import DELETED
+from actorkit.persistence.checks.known_schemas import state_actor_names
+from actorkit.persistence.extension.stream_starts import DELETED
 from actorkit.sharding.region import Region
 from actorkit.workflow.events import Began, PendingSignal
 from actorkit.workflow.model.answers import REQUEST

@@ -31,7 +31,7 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import HandlerDeclaration, command, query
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.events import (
     Answered,

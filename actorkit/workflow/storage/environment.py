@@ -15,8 +15,8 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import Append, RunNote, Store
 from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.logs import get_logger
-from actorkit.persistence.attachments import Attachment
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.handling.services import EntityServices
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.messages import Activity

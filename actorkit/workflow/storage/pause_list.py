@@ -10,8 +10,8 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
-from actorkit.persistence.entity import entity_of
 from actorkit.persistence.events import Event, field
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.persistence.state import State, applies
 from actorkit.workflow.storage.environment import RunEnvironment
 from actorkit.workflow.storage.steering import require_steering

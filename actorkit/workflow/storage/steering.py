@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.handling.entity import entity_of
 
 
 class _Steering(Attachment, frozen=True):

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar, cast
 from actorkit.journal.protocols import Store
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovering.recovery import recover
 from actorkit.persistence.state import State
 
 S = TypeVar("S", bound=State)

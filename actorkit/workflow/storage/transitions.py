@@ -11,10 +11,10 @@ import msgspec
 from actorkit.errors import Rejected
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.entity import entity_of
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.handling.entity import entity_of
 from actorkit.persistence.housekeeping import delete_if_possible
 from actorkit.remoting.handshake import Since
 from actorkit.workflow.attempt.pools import Place, leave_messages
@@ -52,7 +52,7 @@ from actorkit.workflow.storage.status import paused_text
 from actorkit.workflow.storage.steering import require_steering
 
 if TYPE_CHECKING:
-    from actorkit.persistence.features import JournalFeatures
+    from actorkit.persistence.extension.features import JournalFeatures
 
 
 S = TypeVar("S", bound=RunState)

@@ -18,7 +18,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
-from actorkit.projection.engine import engine_of
+from actorkit.projection.database.engine import engine_of
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.postgres.kit import asking, journal_at, opened, until_waiting
 from tests.node.purses import Purse

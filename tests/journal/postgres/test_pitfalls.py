@@ -13,7 +13,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended
 from actorkit.projection import Projections
-from actorkit.projection.engine import engine_of
+from actorkit.projection.database.engine import engine_of
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.postgres.kit import journal_at
 from tests.journal.postgres.totals import Totals

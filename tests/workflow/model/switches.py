@@ -14,7 +14,7 @@ from itertools import count
 from typing import NamedTuple
 from unittest.mock import patch
 
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.handling.entity import Entity
 from actorkit.workflow.cleanup.descendants import Sweeper
 from actorkit.workflow.function import endings
 from actorkit.workflow.function.children import Child as ChildAwait

@@ -1,0 +1,5 @@
+"""Finds programs that do not fit their stored events, and states that differ from them.
+
+- ``known_schemas``, ``pending``: the checks at start against the stored events and the pending messages.
+- ``direct_changes``: catches handlers that change the state without an event. ``audit``: finds the rest later.
+"""

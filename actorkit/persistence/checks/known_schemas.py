@@ -1,0 +1,352 @@
+"""The check of a program's classes against the schemas in the journal, and the recording of new schemas.
+
+``actorkit.serialization.schemas`` compares two schemas. This module decides which comparisons must succeed. (The
+journal's tables, ``EventForm`` and the CLI call a schema a *form*.)
+
+A starting program is checked against every stored schema. It must be able to read the events of earlier releases. It
+need not be able to read those of a newer release, because deployments can be rolled back, but it must not misread them.
+The same holds for the arguments and replies of methods, which other releases also read.
+
+To distinguish a class that was forgotten from one that a newer release added, the journal numbers releases in the order
+of their first start. A release is identified by a digest of its declarations, and each schema has the number of the
+release that first stored it. A known release tolerates schemas with higher numbers. An unknown release must be
+compatible with all schemas, and with the pending messages and reminders. For that last check, a change to the commands
+alone makes a release unknown. So only a known release can start while a partition is unavailable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
+from math import inf
+from typing import Final, TypeAlias
+
+from actorkit.errors import DeclarationError, EventMismatch, JournalUnavailable
+from actorkit.journal.partitioned.groups import partial_reads
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
+from actorkit.logs import get_logger
+from actorkit.persistence.checks.pending import check_pending, commands_digest
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.extension.stream_starts import STATE_RECORD
+from actorkit.serialization.schemas import defaulted_fields, incompatibilities
+
+_METHOD_VERSION: Final = 0
+"""The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
+MODULE: Final = "."
+"""The name of a special row among the stored schemas. It holds the entity class's module, so tools can import it."""
+
+Problem: TypeAlias = tuple[str, str]
+"""The description of an incompatibility, and advice on how to fix it."""
+
+_log = get_logger("actorkit.persistence")
+
+_NEW_RELEASE = (
+    "This release of the program is new to the journal, so it must be checked against all partitions. Start a release "
+    "that has run before, or retry when all partitions are available. "
+)
+_NO_CLASS = (
+    "If the class was renamed, keep the stored name: class ...(PersistentActor[...], name={type!r}). If its module is "
+    "imported later, import it before the start. If it belongs to another application, use a separate journal. If it "
+    "is no longer needed, run `actorkit journal forget JOURNAL {type}`."
+)
+_NO_STEP = (
+    "If the step was renamed, keep the stored name: @step(name={name!r}). If its module is imported later, import it "
+    "before the start. If its jobs are no longer needed, run `actorkit journal forget JOURNAL {type}`."
+)
+_NO_EVENT_CLASS = (
+    "If the class was renamed, keep the stored name: class ...(Event, name={name!r}). If nothing emits it any more, "
+    "keep the class and its @applies method. If no entity needs it, run `actorkit journal forget JOURNAL {type} "
+    "{name}`."
+)
+_UNREADABLE = (
+    "Declare class {event}(Event, version={new}), and convert the stored events with @upcasts({event}, version={old})."
+)
+_MISREAD = (
+    "Restore the former meaning (keep the old name of a renamed enum member as an alias, OLD = NEW), or give the "
+    "method another name. Once no such call is stored or in flight, run `actorkit journal forget JOURNAL {type} "
+    "{name}`."
+)
+_LACKING = (
+    "If the field was renamed, keep the stored name: field(name=...). If it is new, declare its value for earlier "
+    f"events: added(default=...). Otherwise, and for the fields of a dataclass, raise the version. {_UNREADABLE}"
+)
+_OTHER_KIND = (
+    "One stored name cannot serve both a PersistentActor and a StateActor. Keep the old class, give the new one "
+    "another name, and copy each entity's state with a command."
+)
+_UNREADABLE_STATE = (
+    "Declare class {event}(StateActor[...], version={new}), and convert the stored states with @upcasts({event}, "
+    "version={old})."
+)
+_LACKING_IN_STATE = (
+    "If the field was renamed, keep the stored name: field(name=...). If it is new, declare its value for earlier "
+    f"states: added(default=...). Otherwise, and for the fields of a dataclass, raise the version. {_UNREADABLE_STATE}"
+)
+
+
+class KnownSchemas:
+    """The schemas that the journal had when this node started, and the program's schemas that it does not have yet."""
+
+    def __init__(self, stored: Iterable[EventForm] = (), release: int = 0) -> None:
+        self.unstored: dict[str, dict[str, EventForm]] = {}
+        """The program's schemas that the journal does not have yet, by entity type and event name; usually none."""
+        self.downcast: dict[tuple[str, str, int], list[str]] = {}
+        """The schemas that downcast events are checked against, by entity type, event name and version.
+
+        A downcaster writes an event in an older version. These are the stored schemas of that version.
+        """
+        self._release = release
+        self._stored: dict[str, list[EventForm]] = {}
+        for schema in stored:
+            self._stored.setdefault(schema.type, []).append(schema)
+
+    def admit(self, entity_type: EntityType) -> None:
+        """Check an entity type against the stored schemas before its first use. Raises ``EventMismatch``."""
+        stored = self._stored.get(entity_type.name, ())
+        problems, _ = _compared(stored, {entity_type.name: entity_type}, self._release)
+        if problems:
+            raise EventMismatch(problems)
+        known = {schema[:4] for schema in stored}
+        unstored = {schema.event: schema for schema in _declared(entity_type, self._release) if schema[:4] not in known}
+        for name, event in entity_type.codec.by_name.items():
+            # A downcast event is stored in an earlier version, whose schema an earlier release has recorded.
+            if event.event_downcaster is not None:
+                unstored.pop(name, None)
+                written = name, event.event_downcaster[0]
+                self.downcast[entity_type.name, *written] = [schema.form for schema in stored if schema[1:3] == written]
+        if unstored:
+            self.unstored[entity_type.name] = dict(
+                sorted(unstored.items(), key=lambda each: each[1].version != _METHOD_VERSION)
+            )
+
+    def has_events(self, entity_type: str) -> bool:
+        """Return whether the journal had events of this entity type when the node started."""
+        return entity_type in self._stored
+
+    def named(self, event: str) -> set[str]:
+        """Return the schemas of the events with this name, in any entity type, from when the node started."""
+        return {schema.form for stored in self._stored.values() for schema in stored if schema.event == event}
+
+    def check_downcast(self, entity_type: str, events: Iterable[NewEvent]) -> None:
+        """Check that downcast events contain all the fields of their older version.
+
+        Raises ``DeclarationError`` if a field is missing and an older release would silently use its default.
+        """
+        for event in events:
+            for schema in self.downcast.get((entity_type, event.type, event.version), ()):
+                fields = ", ".join(map(repr, defaulted_fields(schema, event.payload)))
+                if fields:
+                    raise DeclarationError(
+                        f"Event {event.type!r} cannot be stored in version {event.version}, because earlier releases "
+                        f"would read the default of {fields}. Make the @downcasts function return these fields too."
+                    )
+
+    def of(self, entity_type: str, events: Sequence[NewEvent]) -> tuple[EventForm, ...]:
+        """Return the schemas to store together with these events, because the journal does not have them yet.
+
+        The result also includes the unstored schemas of the entity type's methods.
+        """
+        unstored = self.unstored.get(entity_type)
+        if unstored is None or not events:
+            return ()
+        # While a rare event is unstored, every command gets here, so stop early: the schemas of methods come first.
+        schemas: dict[str, EventForm] = {}
+        for event in events:
+            if event.type in unstored:
+                schemas[event.type] = unstored[event.type]
+        for name in unstored:
+            if unstored[name].version != _METHOD_VERSION:
+                break
+            schemas[name] = unstored[name]
+        if not schemas:
+            return ()
+        return tuple(schemas.values())
+
+    def mark_stored(self, append: Append) -> None:
+        """Record that the schemas in this append have been committed."""
+        for schema in append.forms:
+            unstored = self.unstored.get(schema.type)
+            if unstored is not None:
+                unstored.pop(schema.event, None)
+                if not unstored:
+                    del self.unstored[schema.type]
+
+
+async def check_schemas(
+    store: Store,
+    declared: Mapping[str, EntityType | None],
+    *,
+    built_in: Mapping[str, EntityType],
+    jobs: Mapping[str, EntityType],
+    expiring_event: str,
+    owns: bool = True,
+    read_only: bool = False,
+    complete: bool = False,
+) -> tuple[KnownSchemas, list[str]]:
+    """Check a starting program against the stored schemas, and record its release unless ``read_only`` is set.
+
+    ``declared`` has the program's entity types by name. The value is ``None`` if several classes have that name; such a
+    class is checked on first use instead. If ``owns`` is False, the program hosts no shards and need not declare all
+    stored types. The ``built_in`` types are checked only if the journal has their events. So are the ``jobs``, whose
+    names alone are part of the release.
+
+    If a type has an event named ``expiring_event``, retention removes its streams entirely. A program may stop
+    declaring such a type once no stream is left.
+
+    Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
+    ``EventMismatch`` with all incompatibilities, and ``JournalUnavailable`` if a new release cannot be checked. With
+    ``complete``, every release is checked against all partitions.
+    """
+    with partial_reads() as missing:
+        found = await parts_of(store).schemas.read_schemas()
+    if 0 in missing:
+        raise JournalUnavailable(missing[0])
+    if not owns:
+        found = StoredForms([schema for schema in found.forms if schema.type in declared], found.releases)
+    # Omit the types that are declared on first use, so that using them does not change the digest of a program.
+    lazy = {*built_in, *jobs}
+    types = [each for name, each in sorted(declared.items()) if each is not None and name not in lazy]
+    used = sorted({schema.type for schema in found.forms})
+    declared = {**declared, **{name: each[name] for each in (built_in, jobs) for name in used if name in each}}
+    program = [schema for entity_type in types for schema in _declared(entity_type, 0)]
+    digest = blake2b(repr([*program, *sorted(jobs)]).encode(), digest_size=16).hexdigest()
+    # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
+    release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
+    with partial_reads() as unlisted:
+        retired = await _retired(store, found.forms, declared, expiring_event)
+    needed = [schema for schema in found.forms if schema.type not in retired]
+    problems, newer = _compared(needed, declared, inf if release is None else release)
+    if problems:
+        raise EventMismatch(problems)
+    entry = f"{digest}:{commands_digest(types)}" if owns else digest
+    is_new = entry not in found.releases and (owns or release is None)
+    why = " ".join((unlisted | missing).values())
+    if why:
+        if complete:
+            raise JournalUnavailable(why)
+        if is_new and not read_only and (owns or types):
+            raise JournalUnavailable(_NEW_RELEASE + why)
+        _log.warning("node.schemas_incomplete", why=why)
+        # A release that has not been checked in full must not become known.
+        read_only = True
+    if is_new:
+        if owns and found.releases:
+            await check_pending(store, declared)
+        if read_only:
+            number = len(found.releases) + 1
+        else:
+            number = await parts_of(store).schemas.register_release(entry)
+        if release is None:
+            release = number
+    assert release is not None
+    return KnownSchemas(found.forms, release), newer
+
+
+async def _retired(store: Store, schemas: Iterable[EventForm], declared: Container[str], event: str) -> set[str]:
+    """Return the stored entity types that the program no longer needs to declare.
+
+    Such a type is missing from ``declared``, has a schema for the event named ``event``, and has no streams left.
+    """
+    lacking = sorted({schema.type for schema in schemas if schema.event == event and schema.type not in declared})
+    return {type for type in lacking if not await store.streams(type, after="", limit=1)}
+
+
+def _declared(entity_type: EntityType, release: int) -> list[EventForm]:
+    """Return the schemas that this program would store for an entity type, marked with the number ``release``."""
+    versions = {name: event.event_version for name, event in entity_type.codec.by_name.items()}
+    schemas = dict(entity_type.encoded_schemas)
+    if entity_type.cls.__module__ != "__main__":
+        # ``__main__`` is not recorded, because a tool that imported it would get its own main module.
+        schemas[MODULE] = entity_type.cls.__module__
+    return [
+        EventForm(entity_type.name, name, versions.get(name, _METHOD_VERSION), schema, release)
+        for name, schema in sorted(schemas.items())
+    ]
+
+
+def modules_of(type: str, stored: StoredForms) -> list[str]:
+    """Return the names of the modules that have declared an entity type's class, newest first."""
+    found = [schema for schema in stored.forms if (schema.type, schema.event) == (type, MODULE)]
+    return [schema.form for schema in sorted(found, key=lambda schema: -schema.release)]
+
+
+def state_actor_names(stored: StoredForms) -> list[str]:
+    """Return the names of the entity types whose stored records are the states of a ``StateActor``."""
+    return sorted({schema.type for schema in stored.forms if schema.event == STATE_RECORD})
+
+
+def _compared(
+    stored: Iterable[EventForm], declared: Mapping[str, EntityType | None], release: float
+) -> tuple[list[Problem], list[str]]:
+    """Return the incompatibilities that prevent a start, and the tolerable ones that come from newer releases."""
+    problems: dict[Problem, None] = {}
+    newer: dict[str, None] = {}
+    for schema in stored:
+        for what, advice, misread in _problems(schema, declared):
+            if misread or (advice and schema.release <= release):
+                problems[what, advice] = None
+            else:
+                newer[what] = None
+    return list(problems), list(newer)
+
+
+def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> Iterator[tuple[str, str, bool]]:
+    """Yield each incompatibility with a stored schema: a description, advice, and whether data would be misread.
+
+    The advice is empty if the schema is certainly newer than the program.
+    """
+    type, name, version, schema, _ = stored
+    if version == _METHOD_VERSION:
+        entity_type = declared.get(type)
+        # A node shows only the published values of its own code, so their type may change freely.
+        if entity_type is None or name.removeprefix(".") in entity_type.published:
+            return
+        own = entity_type.schemas.get(name)
+        if own is None:
+            return
+        for field, why, lacking, misread in incompatibilities(own, schema):
+            # A sender never omits an argument, so a field that the stored schema lacks is harmless.
+            if misread and not lacking:
+                yield f"{type}{name}, {field!r}: {why}", _MISREAD.format(type=type, name=name), True
+        return
+    if type not in declared:
+        step = type.removeprefix("job.")
+        if step != type:
+            yield f"{type}: no step has the name {step!r}", _NO_STEP.format(type=type, name=step), False
+        else:
+            yield f"{type}: no class has this name", _NO_CLASS.format(type=type), False
+        return
+    entity_type = declared[type]
+    if entity_type is None:
+        return
+    what = f"{type}, event {name!r}"
+    if entity_type.keeps_state != (name == STATE_RECORD):
+        if entity_type.keeps_state:
+            yield f"{type}: the journal has events, and the class is a StateActor", _OTHER_KIND, True
+        else:
+            yield f"{type}: the journal has a StateActor's states, and the class has events", _OTHER_KIND, True
+        return
+    if entity_type.keeps_state:
+        what = f"{type}, state"
+    event = entity_type.codec.by_name.get(name)
+    if event is None:
+        yield f"{what}: no event class has this name", _NO_EVENT_CLASS.format(type=type, name=name), False
+        return
+    what = f"{what}, version {version}"
+    current = event.event_version
+    if version > current:
+        yield f"{what}: this program knows versions up to {current}", "", False
+    elif version < current:
+        missing = next((step for step in range(version, current) if step not in event.event_upcasters), None)
+        if missing is not None:
+            advice = f"declare @upcasts({event.__name__}, version={missing})"
+            yield f"{what}: there is no upcaster from version {missing}", advice, False
+    elif schema != entity_type.encoded_schemas[name]:
+        for field, why, lacking, misread in incompatibilities(entity_type.schemas[name], schema):
+            advice = _LACKING if lacking else _UNREADABLE
+            if entity_type.keeps_state:
+                advice = _LACKING_IN_STATE if lacking else _UNREADABLE_STATE
+                why = why.replace("events", "states").replace("forbids unknown fields", "lacks it")
+            advice = advice.format(event=event.__name__, old=version, new=version + 1)
+            yield f"{what}, field {field!r}: {why}", advice, misread

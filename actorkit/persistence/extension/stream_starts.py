@@ -1,0 +1,82 @@
+"""Stream starts: the deletion and the checkpoint, two built-in events that replace all earlier events.
+
+Recovery begins at the newest of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from actorkit.journal.protocols import Append, NewEvent, StreamOrigin
+from actorkit.journal.records import DELETED_TYPE
+from actorkit.persistence.events import Event, EventCodec
+from actorkit.persistence.extension.attachments import Attachment
+from actorkit.persistence.state import Apply, State
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.plain import overwrite
+
+
+class Deleted(Event, name=DELETED_TYPE):
+    """The event that ``PersistentActor.delete`` appends. It has no fields.
+
+    Every entity can have it without declaring or applying it. A ``Table`` deletes the entity's rows when it sees the
+    event. Other projections handle it with ``@on(Deleted)``.
+    """
+
+
+class Checkpoint(Event, name="actorkit.Checkpoint"):
+    """The whole state of a built-in entity, so that retention can remove the events before this one."""
+
+    state: bytes
+
+
+DELETED: Final = NewEvent(Deleted.event_name, Deleted.event_version, b"\x80")
+STATE_RECORD: Final = Checkpoint.event_name
+"""The name of a ``StateActor``'s record, whose payload is the state itself. See ``state_records.py``."""
+STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name})
+
+
+class StartsStream(Attachment, frozen=True):
+    """The attachment for a deletion or a checkpoint. It tells the store at which version the stream now starts.
+
+    If a command has several of them, the last one counts. The store receives it as a ``StreamOrigin``.
+    """
+
+    sequence: int
+    deletes: bool
+    """True if the command deleted the entity, even if it then wrote a checkpoint."""
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, origin=StreamOrigin(self.sequence, deletes=self.deletes))
+
+    @classmethod
+    def at(cls, sequence: int, *, deletes: bool) -> StartsStream:
+        """Return the attachment for a deletion or a checkpoint with this sequence."""
+        if deletes:
+            return cls(sequence, True, feature="deletion", fails_without_feature=True, discards_snapshots=True)
+        # A checkpoint is optional. If the journal rejects the feature, the handler runs again and leaves it out.
+        return cls(sequence, False, feature="retention")
+
+
+class EntityCodec(EventCodec):
+    """An event codec that also knows the built-in events. ``by_name`` omits them, as they have no stored schemas."""
+
+    def __init__(self, events: Iterable[type[Event]]) -> None:
+        super().__init__(events)
+        for event, encoding in _ENCODINGS.items():
+            self.encodings[event] = encoding
+            self._current[event.event_name, event.event_version] = encoding.decode
+
+
+_ENCODINGS: Final = {event: Encoding(event, event.event_name) for event in (Deleted, Checkpoint)}
+
+
+def stream_start_appliers(state: type[State], encoding: Encoding) -> dict[type[Event], Apply]:
+    """Return the functions that apply ``Deleted`` and ``Checkpoint`` to a state. ``encoding`` decodes that state."""
+    return {
+        Deleted: lambda target, _: overwrite(target, state()),
+        Checkpoint: lambda target, event: overwrite(target, encoding.decode(event.state)),
+    }

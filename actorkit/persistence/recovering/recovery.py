@@ -1,0 +1,256 @@
+"""Recovery rebuilds an entity's state from a snapshot and the events after it.
+
+The same function serves activation, reconciliation and ``state_at``. Without a snapshot it begins at the newest stream
+start (a deletion or a checkpoint), and never reads the archive for events before that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from itertools import accumulate
+from typing import Any, Final
+
+import msgspec
+
+from actorkit.errors import ConfigurationError, EventError, JournalCorrupt, UndecodableEvent
+from actorkit.journal.engine.checksums import (
+    DAMAGED,
+    MISMATCH,
+)
+from actorkit.journal.parts import EventReader, parts_of
+from actorkit.journal.protocols import EventPage, NewEvent, Store
+from actorkit.journal.removal import newest_origin
+from actorkit.load.background import end_slice
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.extension.stream_starts import DELETED, STREAM_START_NAMES
+from actorkit.persistence.recovering.snapshots import restore_in_slices
+
+_SNAPSHOTS_TRIED: Final = 3
+_SLICE_BYTES: Final = 256 << 10
+"""About this many bytes of events are applied in one turn of the loop."""
+
+
+class Recovery(msgspec.Struct):
+    """A state that was rebuilt from the journal, with figures about the recovery."""
+
+    state: Any
+    sequence: int = 0
+    time_us: int = 0
+    events_read: int = 0
+    from_snapshot: int = 0
+    """The sequence of the snapshot that was used, or 0 if none was."""
+    ignored: list[tuple[int, str]] = []
+    """The sequence of each snapshot that could not be used, with the reason."""
+    size_bytes: int = 0
+    """The stored size of the snapshot and the events after it."""
+    is_deleted: bool = False
+    """True if the last event is a deletion."""
+    snapshot_bytes: int = 0
+    """The stored size of the snapshot that was used."""
+    record: NewEvent | None = None
+    """For a ``StateActor``: the last record."""
+
+    def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
+        """Apply the next page of events to the state."""
+        if page.sequences:
+            try:
+                applied = entity_type.fold_page(self.state, stream, page, self.sequence)
+            except EventError as error:
+                payloads = dict(zip(page.sequences, page.payloads, strict=True))
+                if payloads.get(error.sequence, b"").startswith(DAMAGED):
+                    raise UndecodableEvent(stream, error.sequence, error.name, error.version, MISMATCH) from None
+                raise
+            self.is_deleted = page.kinds[-1][0] == DELETED.type
+            self.sequence = page.sequences[-1]
+            self.time_us = page.time_us
+            self.events_read += applied
+            if entity_type.keeps_state:
+                self.record = NewEvent(*page.kinds[-1], page.payloads[-1])
+                self.size_bytes = 0
+            self.size_bytes += sum(map(len, page.payloads[-applied:]))
+
+
+async def recover(
+    store: Store,
+    entity_type: EntityType,
+    stream: str,
+    *,
+    page_events: int,
+    max_sequence: int | None = None,
+    max_time_us: int | None = None,
+    events: EventReader | None = None,
+    start: Recovery | None = None,
+) -> Recovery:
+    """Return a stream's newest state, or its state at the limits ``max_sequence`` and ``max_time_us``.
+
+    ``events`` replaces ``store`` for the reads that may need the archive. ``start`` is an earlier recovery of the
+    stream, which is continued in place.
+
+    Raises ``EventError`` for an event that cannot be applied, ``JournalCorrupt`` for a gap, ``ConfigurationError`` for
+    a past that retention has removed, and ``JournalError`` if a read fails.
+    """
+    if events is None:
+        events = store
+    recovery = start or await _start(store, events, entity_type, stream, max_sequence, max_time_us)
+
+    async def skip_to_start() -> bool:
+        origin = await newest_origin(store, stream, max_sequence, max_time_us)
+        if origin <= recovery.sequence + 1:
+            return False
+        recovery.state = entity_type.new_state()
+        recovery.sequence = origin - 1
+        recovery.size_bytes = 0
+        return True
+
+    replay = partial(_replay, store, events, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
+    if entity_type.keeps_state:
+        # Each record has the whole state, so even one page of them may be large.
+        await skip_to_start()
+    try:
+        await replay(None if recovery.sequence else skip_to_start)
+    except (EventError, JournalCorrupt):
+        # Events before a stream start may be unreadable, and retention may be removing them.
+        if not await skip_to_start():
+            if max_sequence is not None or max_time_us is not None:
+                await _check_not_removed(store, stream, max_sequence)
+            raise
+        await replay(None)
+    if max_time_us is not None and not recovery.sequence:
+        await _check_not_removed(store, stream, None)
+    return recovery
+
+
+async def _check_not_removed(store: Store, stream: str, version: int | None) -> None:
+    """Raise ``ConfigurationError`` if the requested past state is missing because retention removed its events."""
+    start = await newest_origin(store, stream, None, None)
+    if start:
+        first = await store.read_stream(stream, after=0, limit=1)
+        if first and first[0].sequence > 1:
+            known = first[0].sequence if first[0].type in STREAM_START_NAMES else start
+            if version is None or version < known:
+                raise _removed(stream, version, known)
+
+
+def _removed(stream: str, version: int | None, known: int) -> ConfigurationError:
+    what = "the earliest events" if version is None else f"version {version}"
+    return ConfigurationError(f"Retention has removed {what} of {stream}. Ask for version {known} or a later one.")
+
+
+async def _replay(
+    store: Store,
+    events: EventReader,
+    entity_type: EntityType,
+    stream: str,
+    recovery: Recovery,
+    page_events: int,
+    max_sequence: int | None,
+    max_time_us: int | None,
+    skip_to_start: Callable[[], Awaitable[bool]] | None,
+) -> None:
+    """Apply the events after ``recovery.sequence`` to its state.
+
+    ``skip_to_start`` jumps to the newest deletion or checkpoint. It is called only if the entity's events exceed one
+    page or some are archived or removed.
+    """
+    ahead: dict[int, asyncio.Future[EventPage]] = {}
+    """The pages of events that are being read ahead. Each key is the sequence number just before its page."""
+
+    def read(after: int, reader: EventReader = events) -> Coroutine[Any, Any, EventPage]:
+        limit = page_events if max_sequence is None else min(page_events, max_sequence - after)
+        return reader.read_events(stream, after=after, limit=limit)
+
+    if skip_to_start is not None:
+        first = await read(0, parts_of(store).recent)
+        has_holes = bool(first.sequences) and first.sequences[-1] != len(first.sequences)
+        has_skipped = False
+        if first.more or has_holes:
+            has_skipped = await skip_to_start()
+        if not has_skipped and not has_holes:
+            ahead[0] = asyncio.get_running_loop().create_future()
+            ahead[0].set_result(first)
+    try:
+        while True:
+            page = await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))
+            if not page.sequences:
+                break
+            if (
+                max_sequence is not None
+                and page.sequences[0] > recovery.sequence + 1
+                and page.kinds[0][0] in STREAM_START_NAMES
+            ):
+                if page.sequences[0] > max_sequence:
+                    raise _removed(stream, max_sequence, page.sequences[0])
+                recovery.sequence = page.sequences[0] - 1
+                continue
+            if max_time_us is not None and page.time_us > max_time_us:
+                # Times never decrease, so the last page is found by halving.
+                page_events = len(page.sequences) // 2
+                continue
+            if not page.more:
+                await _fold_in_slices(recovery, entity_type, stream, page)
+                break
+            # Read two pages ahead while this one is applied, which blocks the loop. Sequences have no gaps, so the
+            # start of the second page is known. That read is cancelled if the first page turns out shorter.
+            last = page.sequences[-1]
+            wanted = (last, last + page_events) if len(page.sequences) == page_events else (last,)
+            for after in ahead.keys() - wanted:
+                ahead.pop(after).cancel()
+            ahead |= {after: asyncio.create_task(read(after)) for after in wanted if after not in ahead}
+            await end_slice()
+            await _fold_in_slices(recovery, entity_type, stream, page)
+    finally:
+        for task in ahead.values():
+            task.cancel()
+        await asyncio.gather(*ahead.values(), return_exceptions=True)
+
+
+async def _fold_in_slices(recovery: Recovery, entity_type: EntityType, stream: str, page: EventPage) -> None:
+    # The events before a deletion are skipped only if they are in the same slice.
+    if sum(map(len, page.payloads)) <= _SLICE_BYTES or any(name in STREAM_START_NAMES for name, _ in set(page.kinds)):
+        recovery.fold(entity_type, stream, page)
+        return
+    offsets = list(accumulate(map(len, page.payloads), initial=0))
+    begin = 0
+    while begin < len(page.payloads):
+        if begin:
+            await end_slice()
+        end = bisect_left(offsets, offsets[begin] + _SLICE_BYTES)
+        part = slice(begin, end)
+        events = EventPage(page.sequences[part], page.kinds[part], page.payloads[part], page.time_us, page.more)
+        recovery.fold(entity_type, stream, events)
+        begin = end
+
+
+async def _start(
+    store: Store,
+    events: EventReader,
+    entity_type: EntityType,
+    stream: str,
+    max_sequence: int | None,
+    max_time_us: int | None,
+) -> Recovery:
+    """Return a recovery that starts from the newest usable snapshot, or from the empty state."""
+    ignored: list[tuple[int, str]] = []
+    for _ in range(_SNAPSHOTS_TRIED):
+        # One at a time, because the newest is nearly always usable, and each may have many megabytes.
+        below = ignored[-1][0] - 1 if ignored else max_sequence
+        found = await store.load_snapshots(stream, max_sequence=below, max_time_us=max_time_us, limit=1)
+        if not found:
+            break
+        stored = found[0]
+        event = await parts_of(store).recent.read_stream(stream, after=stored.sequence - 1, limit=1)
+        if event and event[0].sequence != stored.sequence:
+            if await newest_origin(store, stream, max_sequence, max_time_us) > stored.sequence:
+                break
+            event = await events.read_stream(stream, after=stored.sequence - 1, limit=1)
+        state = await restore_in_slices(entity_type, stored, event[0] if event else None)
+        if not isinstance(state, str):
+            size_bytes = len(stored.payload)
+            return Recovery(
+                state, stored.sequence, stored.time_us, 1, stored.sequence, ignored, size_bytes, False, size_bytes
+            )
+        ignored.append((stored.sequence, state))
+    return Recovery(entity_type.new_state(), ignored=ignored)

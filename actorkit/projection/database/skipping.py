@@ -1,0 +1,70 @@
+"""Records the events and fields that a projection has skipped, because a later release may need them.
+
+For example, a projection has no handler for ``order/Refunded``, and its cursor passes such an event. A later release
+adds the handler and keeps the version, so its rows lack that refund. The first release therefore stores the mark
+``!skipped:order/Refunded`` in the state row. The later release finds the mark, and reports its rows as incomplete.
+
+A release registers its handlers when it opens its projections. From then on, other releases leave those events to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from actorkit.journal.protocols import Recorded
+from actorkit.projection.database.kept import SKIPPED
+from actorkit.projection.events import Sources
+from actorkit.serialization.encoding import UNDECODABLE
+
+_BUILT_IN: Final = "actorkit."
+_FIELDS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
+_EMPTY_VALUES: Final[tuple[Any, ...]] = (None, False, 0, 0.0, "", b"", [], {})
+_EMPTY: Final = frozenset(map(msgspec.msgpack.encode, _EMPTY_VALUES))
+
+
+class Skipping:
+    """Finds what one release leaves unread. In its methods, ``stored`` are the ``events`` of the state row."""
+
+    def __init__(self, sources: Sources) -> None:
+        self._wants = sources.wants
+        self._fields = {
+            (each.name, each.stored.event_version): frozenset(each.decoded.__struct_encode_fields__)
+            for each in sources.handled
+        }
+
+    def new_marks(self, records: Collection[Recorded], stored: Collection[str]) -> set[str]:
+        """Returns the marks to store together with these consumed records."""
+        names = {_name_of(record) for record in self.unmarked(records, stored)}
+        for record in filter(self._wants, records):
+            names.update(self._unknown_fields(record))
+        return {SKIPPED + name for name in names}.difference(stored)
+
+    def unmarked(self, records: Iterable[Recorded], stored: Collection[str]) -> Iterator[Recorded]:
+        """Yields the events of a kind that no release handles, and that was never skipped before."""
+        for record in records:
+            if self._wants(record) or not record.sequence or record.stream.startswith(_BUILT_IN):
+                continue
+            name = _name_of(record)
+            if name not in stored and SKIPPED + name not in stored:
+                yield record
+
+    def _unknown_fields(self, record: Recorded) -> list[str]:
+        name = _name_of(record)
+        known = self._fields.get((name, record.version))
+        if known is None:
+            return []  # Upcasters read it.
+        try:
+            fields = _FIELDS.decode(record.payload)
+        except UNDECODABLE:
+            return []
+        if known.issuperset(fields):
+            return []
+        # A release that has added a field stores an empty value until the field is used.
+        return [f"{name}.{field}" for field in fields.keys() - known if bytes(fields[field]) not in _EMPTY]
+
+
+def _name_of(record: Recorded) -> str:
+    return f"{record.stream.partition('/')[0]}/{record.type}"

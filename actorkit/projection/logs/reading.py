@@ -1,0 +1,170 @@
+"""Reads the shards' logs, and checks that they still are the logs that a projection has followed.
+
+Every read begins with the record at the cursor, so a journal that was restored, or that lost commits in a fail-over, is
+noticed even after it has grown past the cursor again. Records that retention has removed are skipped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from itertools import groupby
+from operator import attrgetter
+from types import MappingProxyType
+from typing import NamedTuple
+
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Gap, gaps_in
+from actorkit.projection.logs.cursors import BrokenLog, Cursor, check_record, check_removed, digest_of
+
+
+class Page(NamedTuple):
+    """The records of one shard that follow a cursor. There may be none, if retention has removed them."""
+
+    shard: int
+    after: Cursor
+    last: Cursor
+    records: list[Recorded]
+
+
+async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[int, int]:
+    """Returns the newest position of each shard that has records."""
+    return {each.shard: each.head for each in await store.status(shards) if each.head}
+
+
+async def oldest_unread(store: Store, positions: Mapping[int, int], heads: Mapping[int, int]) -> int | None:
+    """Returns the time of the oldest record after these positions, in microseconds, or ``None`` if there is none."""
+    behind = {shard: after for shard, head in heads.items() if (after := positions.get(shard, 0)) < head}
+    found = await store.read_logs({shard: (after, after + 1) for shard, after in behind.items()}) if behind else []
+    for shard in behind.keys() - {record.shard for record in found}:  # Retention has removed the next record.
+        found += await store.read_log(shard, after=behind[shard], limit=1)
+    return min((record.time_us for record in found), default=None)
+
+
+async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+    """Reads the shards of ``until`` from their cursors up to these positions, and on to the end of a gap there.
+
+    Raises ``BrokenLog``.
+    """
+    try:
+        return await _read_pages(store, cursors, until)
+    except BrokenLog as broken:
+        # A fail-over between reading the heads and reading the log looks like a gap.
+        if (await heads_of(store, [broken.shard])).get(broken.shard, 0) < until[broken.shard]:
+            raise JournalUnavailable(f"Shard {broken.shard} became shorter while it was read. Retry.") from broken
+    return await _read_pages(store, cursors, until)
+
+
+async def _read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+    ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
+    read = await store.read_logs(ranges) if ranges else []
+    found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
+    short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
+    gaps = await gaps_in(store, short)
+    pages: list[Page] = []
+    removed: dict[int, Gap] = {}
+    for shard, (start, end) in ranges.items():
+        cursor, records = cursors[shard], found.get(shard, [])
+        if store.capabilities.gapless_positions and shard in short:
+            _check_complete(shard, cursor, gaps.first_lost(shard, start, end, (each.position for each in records)))
+        before = records.pop(0) if records and records[0].position == cursor.position else None
+        if 0 < cursor.position == cursor.digested:
+            if before is None and (gap := gaps.at(shard, cursor.position)) is not None:
+                removed[shard] = gap
+            else:
+                check_record(shard, cursor, before)
+        if (gap := gaps.at(shard, end)) is not None and end > cursor.position:
+            pages.append(Page(shard, cursor, Cursor.in_gap(gap, gap.last), records))
+        elif records:
+            pages.append(Page(shard, cursor, Cursor.at(records[-1]), records))
+    await check_removed(store, cursors, removed)
+    return pages
+
+
+def _check_complete(shard: int, cursor: Cursor, lost: tuple[int, int] | None) -> None:
+    if lost is not None:
+        which = f"record {lost[0]} is" if lost[0] == lost[1] else f"records {lost[0]} to {lost[1]} are"
+        raise BrokenLog("gap", shard, cursor, f"the log of shard {shard} has a gap: {which} missing")
+
+
+async def check_cursors(store: Store, cursors: Mapping[int, Cursor]) -> dict[int, Cursor]:
+    """Compares the cursors with the journal, and returns current evidence for those that lack it.
+
+    Raises ``BrokenLog``.
+    """
+    digested = {shard: each._replace(position=each.digested) for shard, each in cursors.items() if each.digest}
+    await read_pages(store, digested, {shard: each.position for shard, each in digested.items()})
+    old = {shard: (at.position - 1, at.position) for shard, at in cursors.items() if at.position and not at.is_whole}
+    found: dict[int, Cursor] = {}
+    if old:
+        found = {record.shard: Cursor.at(record) for record in await store.read_logs(old)}
+    gaps = await gaps_in(store, {shard: each for shard, each in old.items() if shard not in found})
+    return {gap.shard: Cursor.in_gap(gap, old[gap.shard][1]) for gap in gaps.all} | found
+
+
+async def has_consumed_from(store: Store, cursors: Mapping[int, Cursor], heads: Mapping[int, int]) -> bool:
+    """True if the cursors prove that the journal has what they have passed, whatever its identity is."""
+    moved = {shard: at for shard, at in cursors.items() if at.position}
+    if not moved or any(not at.digested == at.position <= heads.get(shard, 0) for shard, at in moved.items()):
+        return False
+    try:
+        await check_cursors(store, moved)
+    except BrokenLog:
+        return False
+    found = await store.read_logs({shard: (at.position - 1, at.position) for shard, at in moved.items()})
+    return any(digest_of(record) == moved[record.shard].digest for record in found)
+
+
+class ShardReader:
+    """Reads batches from as few shards as possible, in no order between shards."""
+
+    is_complete = True
+    problems: Mapping[int, str] = MappingProxyType({})
+    """As for ``PartitionReader``. This reader waits for all its shards, and raises its errors."""
+
+    def __init__(self, store: Store, records_max: int) -> None:
+        self._store = store
+        self.records_max = records_max
+        self._first = 0
+        """The shard that the next batch begins with, so that none starves."""
+        self._ahead: asyncio.Task[list[Page]] | None = None
+
+    @property
+    def has_more(self) -> bool:
+        """True if the last batch was full. The next one is then read while that one is stored."""
+        return self._ahead is not None
+
+    async def next(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        """Returns the next batch after these cursors. Raises ``BrokenLog``."""
+        ahead, self._ahead = self._ahead, None
+        pages = [] if ahead is None else await ahead
+        # Another process may have consumed some of it meanwhile.
+        pages = [page for page in pages if cursors.get(page.shard, ())[:2] == page.after[:2]]
+        pages = pages or await self._read(shards, cursors)
+        if sum(page.last.position - page.after.position for page in pages) >= self.records_max:
+            after = {**cursors, **{page.shard: page.last for page in pages}}
+            self._ahead = asyncio.create_task(self._read_ahead(shards, after))
+        return pages
+
+    def close(self) -> None:
+        if self._ahead is not None:
+            self._ahead.cancel()
+
+    async def _read_ahead(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        try:
+            return await self._read(shards, cursors)
+        except Exception:  # noqa: BLE001 - `next` reads again, and raises the error if it persists
+            return []
+
+    async def _read(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        left, until = self.records_max, dict[int, int]()
+        behind = [each for each in await self._store.status(shards) if each.head > cursors[each.shard].position]
+        for status in sorted(behind, key=lambda each: (each.shard < self._first, each.shard)):
+            if left <= 0:
+                break
+            after = cursors[status.shard].position
+            until[status.shard] = min(status.head, after + left)
+            left -= until[status.shard] - after
+            self._first = status.shard + 1
+        return await read_pages(self._store, cursors, until)

@@ -1,0 +1,305 @@
+"""Reads the merged logs so that all events of a transaction are consecutive, and in one batch.
+
+Each entity of a transaction stores its share in its own log, at its own time. Under steady load, every cut through the
+logs splits some transaction. So the first record of a transaction *pulls* all shares to its place. No effect comes
+before its cause that way, because the causes of every share precede the record that committed the transaction.
+
+The cursors pass the pulled records later. Until then these are listed in ``Cursor.ahead``, and are not applied again.
+The list names a share by its transaction and stream, because a restore may store a promise at another position.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from itertools import chain, takewhile
+from typing import Final, NamedTuple
+
+from actorkit.errors import JournalCorrupt, JournalUnavailable
+from actorkit.ids import shard_of
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.persistence.records import stamp_of
+from actorkit.projection.logs.causal import CausalReader
+from actorkit.projection.logs.cursors import Cursor
+from actorkit.projection.logs.reading import heads_of
+from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.transactions.promises import promised
+from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
+from actorkit.transactions.shares import events_of, promise_of, transaction_id
+
+_QUEUED_BATCHES: Final = 8
+"""How far the merge is read ahead in search of a share. A share that lies further on is read from its stream."""
+_REMEMBERED_MAX: Final = 100_000
+"""The number of streams of which the reader remembers what retention has removed."""
+
+
+class _Damaged(JournalCorrupt):
+    """A transaction cannot be decoded. Unlike after a failed read, the reader can still be used."""
+
+
+class Batch(NamedTuple):
+    """The work of one database transaction."""
+
+    records: list[Recorded]
+    """The records that the cursors pass, in the order of the merge."""
+    events: list[Recorded]
+    """The records to apply, in order."""
+
+    def before(self, event: Recorded) -> Batch:
+        """Returns the part that precedes an event, or that precedes the event's transaction."""
+        id = transaction_id(event)
+
+        def is_before(record: Recorded) -> bool:
+            return transaction_id(record) != id if id else record is not event
+
+        return Batch([*takewhile(is_before, self.records)], [*takewhile(is_before, self.events)])
+
+    def ahead(self, cursors: Mapping[int, Cursor], moved: Mapping[int, Cursor]) -> str:
+        """Returns ``Cursor.ahead`` for the time after this batch, which takes ``cursors`` to ``moved``."""
+        if self.events is self.records and not cursors[0].ahead:
+            return ""
+        ahead = _parse(cursors[0].ahead)
+        for event in self.events:
+            if id := transaction_id(event):
+                # A share ends with an outcome, unless retention has removed its rest.
+                ahead[_name(id, event.stream)] = event.shard, event.position + (event.outcome is None)
+        for record in self.records:
+            if record.outcome is not None and (id := transaction_id(record)):
+                ahead.pop(_name(id, record.stream), None)
+        passed = {(record.shard, record.position) for record in self.records}
+
+        def is_removed(shard: int, position: int) -> bool:
+            is_behind = shard in moved and cursors[shard].position < position <= moved[shard].position
+            return is_behind and (shard, position) not in passed
+
+        return "+".join(f"{name}.{at[0]}.{at[1]}" for name, at in ahead.items() if not is_removed(*at))
+
+
+class TransactionMerger:
+    """Continues from a set of cursors. Make a new one after an error, or if a batch was not consumed in full."""
+
+    def __init__(self, store: Store, cursors: Mapping[int, Cursor], records_max: int) -> None:
+        self._store = store
+        self._records_max = records_max
+        self._merged = CausalReader(store, cursors, records_max)
+        self._streams = _StreamReader(store)
+        self._queue = deque[tuple[Recorded, str]]()
+        """The merged records that no batch has passed, each with the id of its transaction, if any."""
+        self._queued: dict[str, deque[Recorded]] = {}
+        """The same records by transaction."""
+        self._has_more = True
+        """False once the current call has read the merge to its end."""
+        self.waits_for = ""
+        """Describes the promise at which the last batch ended, if it did."""
+
+    async def next(self, cursors: Mapping[int, Cursor]) -> Batch:
+        """Returns the batch after the stored cursors. Only its last transaction takes it beyond ``records_max``.
+
+        Raises ``BrokenLog``, and ``JournalCorrupt`` if the description of a transaction is damaged.
+        """
+        seen_before, self._has_more, self.waits_for = len(self._queue), True, ""
+        if seen_before < self._records_max:
+            records = await self._read()
+            if not seen_before and not any(map(transaction_id, records)):
+                return Batch(records, records)
+            self._enqueue(records)
+        batch, pulled = Batch([], []), set(_parse(cursors[0].ahead))
+        passed = {shard: cursor.position for shard, cursor in cursors.items()}
+        while self._queue and not self.is_full(batch):
+            record, id = self._queue[0]
+            if not id:
+                batch.events.append(record)
+            elif _name(id, record.stream) not in pulled:
+                try:
+                    shares = await self._pull(record, id, is_new=len(batch.records) >= seen_before)
+                except _Damaged:
+                    if batch.records:
+                        break  # The next call raises it.
+                    raise
+                if shares is None:
+                    break
+                for stream, events in shares.items():
+                    if (name := _name(id, stream)) not in pulled:
+                        pulled.add(name)
+                        # A process of release 0.2.0 passes shares one by one.
+                        batch.events.extend(each for each in events if each.position > passed[each.shard])
+            self._dequeue()
+            batch.records.append(record)
+            passed[record.shard] = record.position
+        return batch
+
+    def is_full(self, batch: Batch) -> bool:
+        return max(len(batch.records), len(batch.events)) >= self._records_max
+
+    def oldest(self) -> list[Recorded]:
+        """Returns the first record that follows the last batch, if it has been read."""
+        return [self._queue[0][0]] if self._queue else []
+
+    def ends(self) -> dict[int, Cursor]:
+        """As ``CausalReader.ends``."""
+        waiting = {record.shard for record, _ in self._queue}
+        return {shard: at for shard, at in self._merged.ends().items() if shard not in waiting}
+
+    async def _read(self) -> list[Recorded]:
+        records = await self._merged.next()
+        self._has_more = len(records) == self._records_max
+        return records
+
+    def _enqueue(self, records: Sequence[Recorded]) -> None:
+        for record in records:
+            id = transaction_id(record)
+            self._queue.append((record, id))
+            if id:
+                self._queued.setdefault(id, deque()).append(record)
+
+    def _dequeue(self) -> None:
+        _, id = self._queue.popleft()
+        if id:
+            self._queued[id].popleft()
+            if not self._queued[id]:
+                del self._queued[id]
+
+    async def _pull(self, first: Recorded, id: str, *, is_new: bool) -> dict[str, list[Recorded]] | None:
+        """Returns the events of a transaction by stream, or ``None`` if some of them are not stored yet.
+
+        ``is_new`` says that the current call has read ``first``. Missing shares then usually come with the next call.
+        """
+        queued = self._queued[id]
+        while (last := next((each for each in queued if each.outcome is not None), None)) is None:
+            if not self._has_more or self._queue[-1][1] != id:
+                raise JournalUnavailable(
+                    f"The last event of transaction {id} in {first.stream} is missing. Retention may just have removed "
+                    "it. If this error persists, run `actorkit journal verify`."
+                )
+            self._enqueue(await self._read())
+        described = _described_in(last, id)
+        if not first.sequence and first.stream != described.shares[-1].stream:
+            # This record has not committed the transaction, and has nothing to apply.
+            return {}
+        events = await self._collect(first, described.shares, is_new=is_new)
+        while events and described.layout is Layout.EXCERPT:
+            records = chain(queued, *events.values())
+            known = [_described_in(each, id) for each in records if each.outcome is not None]
+            if listing := next((each for each in known if each.layout is Layout.LISTING), None):
+                return await self._collect(first, listing.shares, is_new=is_new)
+            # Retention has removed both listings. The other shares name their neighbours, and lie nearby in the merge.
+            if self._may_read_ahead():
+                self._enqueue(await self._read())
+                continue
+            more = [share for each in known for share in each.shares if share.events and share.stream not in events]
+            if not more:
+                break
+            further = await self._collect(first, [*dict.fromkeys(more)], is_new=is_new)
+            if further is None:
+                return None
+            events |= further
+        return events
+
+    def _may_read_ahead(self) -> bool:
+        return self._has_more and len(self._queue) < _QUEUED_BATCHES * self._records_max
+
+    async def _collect(
+        self, first: Recorded, shares: Sequence[Share], *, is_new: bool
+    ) -> dict[str, list[Recorded]] | None:
+        """As ``_pull``, for some shares of the transaction."""
+        id = transaction_id(first)
+        queued = self._queued[id]
+        wanted = [share for share in shares if share.events]
+        missing = wanted
+        while (missing := _missing(missing, queued)) and self._may_read_ahead():
+            self._enqueue(await self._read())
+        if missing and is_new and not self._has_more:
+            return None
+        events = {share.stream: list[Recorded]() for share in wanted}
+        for record in queued:
+            if record.sequence and record.stream in events:
+                events[record.stream].append(record)
+        for share in missing:
+            if (found := await self._streams.read(first, id, share)) is None:
+                self.waits_for = (
+                    f"transaction {id} is committed, but {share.stream} has not stored its events yet. The node that "
+                    f"owns or takes over shard {shard_of(share.stream, self._store.shards)} stores them"
+                )
+                return None
+            events[share.stream] = found or events[share.stream]
+        return events
+
+
+class _StreamReader:
+    """Reads shares from their streams. A stream that retention has cut is read once, and not for each transaction."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._heads: Mapping[int, int] = {}
+        self._starts: dict[str, tuple[int, str] | None] = {}
+        """The stamp and the transaction of a stream's first event, or ``None`` if it has no event.
+
+        A stream without events had no promise of a transaction within ``_heads`` by the time that this was read.
+        """
+
+    async def read(self, first: Recorded, id: str, share: Share) -> list[Recorded] | None:
+        """Returns the events of a share that retention has left, or ``None`` if the share is still a promise."""
+        store = self._store
+        if first.position > self._heads.get(first.shard, 0) or len(self._starts) >= _REMEMBERED_MAX:
+            self._heads, self._starts = await heads_of(store), {}
+        if share.stream in self._starts:
+            start = self._starts[share.stream]
+            if start is None or (start[0] > stamp_of(first.metadata) and start[1] != id):
+                return []
+        found = await store.read_stream(share.stream, after=share.after, limit=share.events)
+        if events := [each for each in found if transaction_id(each) == id]:
+            return events
+        if found and found[0].sequence > share.after + share.events:
+            # Retention has cut the stream after the share. The check of the log below could load a whole segment.
+            self._starts[share.stream] = stamp_of(found[0].metadata), transaction_id(found[0])
+            return []
+        promise = await promise_of(store, share.stream)
+        if promise is not None and _id_in(promise.body, share.stream) == id:
+            return None
+        if events := await events_of(store, id, share):
+            return events
+        # A share is also missing if a fail-over has lost the whole transaction.
+        if await store.read_logs({first.shard: (first.position - 1, first.position)}) != [first]:
+            raise JournalUnavailable(f"The records of {first.stream} changed while they were read. Retry.")
+        if promise is None:
+            found = await store.read_stream(share.stream, after=0, limit=1)
+            self._starts[share.stream] = (stamp_of(found[0].metadata), transaction_id(found[0])) if found else None
+        return []
+
+
+def _missing(shares: Sequence[Share], records: Sequence[Recorded]) -> list[Share]:
+    """Returns the shares whose last record is not among these records."""
+    present = {record.stream for record in records if record.outcome is not None}
+    return [share for share in shares if share.stream not in present]
+
+
+def _described_in(record: Recorded, id: str) -> TransactionRecord:
+    try:
+        transaction = record_in(record.outcome)
+    except UNDECODABLE:
+        transaction = None
+    if transaction is None or all(share.stream != record.stream for share in transaction.shares):
+        raise _damaged(f"description of transaction {id} in {record.stream}")
+    return transaction
+
+
+def _id_in(promise: bytes, stream: str) -> str:
+    try:
+        return promised(promise)[1].id
+    except UNDECODABLE as error:
+        raise _damaged(f"promise of {stream}") from error
+
+
+def _damaged(what: str) -> _Damaged:
+    return _Damaged(f"The {what} is damaged. Run `actorkit journal verify`.")
+
+
+def _name(id: str, stream: str) -> str:
+    return blake2b(f"{id}\0{stream}".encode(), digest_size=10).hexdigest()
+
+
+def _parse(ahead: str) -> dict[str, tuple[int, int]]:
+    """Returns the shard and position of each share's last record, by the share's name."""
+    items = [item.split(".") for item in ahead.split("+")] if ahead else []
+    return {name: (int(shard), int(position)) for name, shard, position in items}

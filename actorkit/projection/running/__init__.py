@@ -1,0 +1,8 @@
+"""Keeps one projection up to date. Start reading at ``projector``.
+
+- ``layout``: creates the tables at the start. ``handler_code``: notices changed handlers.
+- ``projector``, ``ordered``: apply each event once, shard by shard or in causal order.
+- ``health``: decides whether a projection may continue. ``rollbacks``: shows an earlier version again.
+- ``letters``, ``token_letters``: dead letters. ``deletions``: removes what is left of deleted entities.
+- ``gauges``, ``spans``: metrics and tracing.
+"""

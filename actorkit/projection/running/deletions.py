@@ -1,0 +1,101 @@
+"""Removes what the projections' database still has of deleted entities: dead letters, and rows of other versions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import sqlalchemy as sa
+import structlog
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from actorkit.journal.protocols import Recorded
+from actorkit.persistence.extension.stream_starts import Deleted
+from actorkit.projection.database.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, is_passing, parent_key
+from actorkit.projection.database.names import versioned_name
+from actorkit.projection.outputs import Output
+from actorkit.projection.rows.columns import is_text
+
+_log = structlog.get_logger("actorkit.projection")
+
+_DELETED: Final = Deleted.event_name
+
+
+async def forget_deleted(db: AsyncConnection, output: Output, records: list[Recorded]) -> list[Recorded]:
+    """Cleans up after the deletions in a batch whose cursors have just been moved. Returns the records to apply.
+
+    A table that deletes the rows of a deleted entity skips the entity's earlier events, so none of them can block the
+    deletion.
+    """
+    deletions = {
+        each.stream: each for each in records if each.type == _DELETED and output.sources.type_of(each) is not None
+    }
+    if not deletions:
+        return records
+    if not output.deletes_rows:
+        # Waiting events must still be delivered or applied.
+        if not output.has_rows:
+            await _delete_letters(
+                db, output.name, output.version, [*deletions.values()], LETTER.c.state.notin_(WAITING)
+            )
+        return records
+    await _delete_letters(db, output.name, output.version, [*deletions.values()])
+    others = sa.select(STATE).where(STATE.c.name == output.name, STATE.c.version != output.version)
+    for state in (await db.execute(others)).all():
+        if state.tables == [output.name] and KEEPS_ROWS not in state.events:
+            try:
+                async with db.begin_nested():
+                    await _delete_in_version(db, state, deletions)
+            except DBAPIError as error:
+                if is_passing(error):
+                    raise
+                # A missing privilege or a constraint of the user's must not stall the running version.
+                why = f"{error.orig}. Run `actorkit projection drop {state.name} --version {state.version}`"
+                _log.error("projection.rows_remain", projection=state.name, version=state.version, why=why)
+    return [
+        each for each in records if each.stream not in deletions or each.position >= deletions[each.stream].position
+    ]
+
+
+async def _delete_in_version(db: AsyncConnection, state: sa.Row[Any], deletions: Mapping[str, Recorded]) -> None:
+    """Applies deletions to a version that has not reached them, as that version may never run again."""
+    types, shards = {name.partition("/")[0] for name in state.events}, {each.shard for each in deletions.values()}
+    cursors = sa.select(CURSOR.c.shard, CURSOR.c.position).where(
+        CURSOR.c.name == state.name, CURSOR.c.version == state.version, CURSOR.c.shard.in_(shards)
+    )
+    # A cursor that is locked is being moved, so the version is running and reaches the deletion by itself.
+    positions = {row.shard: row.position for row in await db.execute(cursors.with_for_update(skip_locked=True))}
+    ahead = [
+        each
+        for each in deletions.values()
+        if each.stream.partition("/")[0] in types and positions.get(each.shard, each.position) < each.position
+    ]
+    name = versioned_name(db.dialect.name, state.name, state.version)
+    if ahead and (key := await db.run_sync(_key_of, name, state.events)) is not None:
+        table = sa.table(name, sa.column(key, sa.Text))
+        ids = [id for each in ahead if is_text(id := each.stream.partition("/")[2])]
+        await db.execute(sa.delete(table).where(table.c[key].in_(ids)))
+        await _delete_letters(db, state.name, state.version, ahead)
+
+
+def _key_of(db: sa.Connection, table: str, events: Sequence[str]) -> str | None:
+    """Returns the column that holds the entity's id: the only text in the primary key, apart from a child key."""
+    inspector = sa.inspect(db)
+    if not inspector.has_table(table):
+        return None
+    keys = inspector.get_pk_constraint(table)["constrained_columns"]
+    texts = [c["name"] for c in inspector.get_columns(table) if c["name"] in keys and isinstance(c["type"], sa.String)]
+    return texts[0] if len(texts) == 1 else parent_key(events)
+
+
+async def _delete_letters(
+    db: AsyncConnection, name: str, version: int, deletions: Sequence[Recorded], *only: sa.ColumnElement[bool]
+) -> None:
+    """Deletes the letters of events before these deletions."""
+    sequences = {each.stream.encode(): each.sequence for each in deletions}
+    letters = sa.select(LETTER.c.id, LETTER.c.stream, LETTER.c.sequence).where(
+        LETTER.c.name == name, LETTER.c.version == version, LETTER.c.stream.in_(sequences), *only
+    )
+    if ids := [row.id for row in await db.execute(letters) if row.sequence < sequences[row.stream]]:
+        await db.execute(sa.delete(LETTER).where(LETTER.c.id.in_(ids)))

@@ -1,0 +1,66 @@
+"""Notices that a projection's handlers have changed without a new version. Does no I/O.
+
+Earlier rows were then computed by other code than later ones. So each process adds a hash of each handler to the
+``events`` column of the version's state row. For example, a deploy changes how the handler of ``order/Paid`` rounds.
+The row then has two hashes for that event. This only causes a warning, because the edit may be harmless.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Collection
+from typing import Final
+
+from actorkit.analysis.identity import identity_of_handler
+from actorkit.persistence.extension.stream_starts import Deleted
+from actorkit.projection.database.kept import CODE, LISTS_SKIPPED
+from actorkit.projection.events import Sources
+
+_KIND: Final = f"s{sys.version_info.major}.{sys.version_info.minor}"
+"""Hashes are comparable within one version of Python. Release 0.5.0 hashed bytecode, and its marks lack the ``s``."""
+
+
+class HandlerCode:
+    """What this release's handlers read, and their hashes."""
+
+    def __init__(self, sources: Sources) -> None:
+        self.needs = sources.names
+        """``type/event`` for each handler, and ``type/event.field`` for each field that its code names."""
+        self._hashes: dict[str, str] = {}
+        for name, event, versioned, handler in sources.handled:
+            functions = handler.function, handler.when, *handler.children
+            identity = identity_of_handler(sources.declared, event, versioned, functions)
+            self._hashes[name] = identity.digest[:4].hex()
+            fields = zip(event.__struct_fields__, event.__struct_encode_fields__, strict=True)
+            self.needs |= {f"{name}.{stored}" for attribute, stored in fields if attribute in identity.attributes}
+
+    def missing_marks(self, stored: Collection[str]) -> set[str]:
+        """Returns the marks to add to a state row's ``events``. Two for a handler are enough to show a change."""
+        counts = _count_hashes(stored)
+        # Release 0.4.0 has not recorded what it skipped, so any added handler may have missed events.
+        may_have_skipped = LISTS_SKIPPED not in stored and any(not each.startswith("!") for each in stored)
+        marks: set[str] = set()
+        for name, digest in self._hashes.items():
+            key = f"{CODE}{_KIND}:{name}"
+            if counts[key] < 2:
+                marks.add(f"{key}:{digest}")
+            is_added = name not in stored and not counts[key] and not name.endswith(f"/{Deleted.event_name}")
+            if is_added and may_have_skipped:
+                marks.add(f"{key}:none")
+        return marks.difference(stored)
+
+
+def changed_handlers(name: str, version: int, stored: Collection[str]) -> str:
+    """Returns the warning for a state row's ``events``, or an empty string."""
+    events = sorted({key.split(":", 2)[2] for key, count in _count_hashes(stored).items() if count > 1})
+    if not events:
+        return ""
+    return (
+        f"its handlers for {', '.join(events)} have changed without a new version, so earlier rows may differ. Raise "
+        f"the version or rebuild it. If the rows are right, run `actorkit projection accept {name} --version {version}`"
+    )
+
+
+def _count_hashes(stored: Collection[str]) -> Counter[str]:
+    return Counter(each.rpartition(":")[0] for each in stored if each.startswith(CODE))

@@ -1,0 +1,272 @@
+"""Dead letters: events that a projection could not apply.
+
+The later events of the same entity wait behind a dead letter, and other entities continue. A dead letter is retried
+from time to time together with the events behind it, so a corrected handler or a receiver that is back resolves it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, NamedTuple
+
+import sqlalchemy as sa
+import structlog
+from prometheus_client import Counter
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from actorkit.journal.partitioned.groups import partial_reads, partition_count
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import newest_origin
+from actorkit.projection.database.kept import LETTER, WAITING, storable
+from actorkit.projection.database.progress import Progress
+from actorkit.projection.database.skipping import Skipping
+from actorkit.projection.events import FailedEvent
+from actorkit.projection.outputs import Output
+from actorkit.projection.settings import ProjectionSettings
+
+_log = structlog.get_logger("actorkit.projection")
+_CREATED = Counter("actorkit_projection_dead_letters", "Events that this process has dead-lettered.", ["projection"])
+_TEXT_MAX_CHARS: Final = 20_000
+
+
+class Letter(NamedTuple):
+    """The columns that a retry needs. The event itself may be large."""
+
+    id: int
+    shard: int
+    stream: str
+    sequence: int
+    state: str
+    time: datetime
+
+
+class Sorted(NamedTuple):
+    """A batch, split by what can be done with its events."""
+
+    wanted: list[Recorded]
+    foreign: dict[str, FailedEvent]
+    """Each entity's first event that only another release has a handler for."""
+    behind: dict[str, FailedEvent]
+    """Each entity's first event that waits behind a dead letter."""
+
+
+class _Behind(Exception):
+    """The error of an event that has not failed itself, but waits for an earlier one."""
+
+
+class DeadLetters:
+    """The dead letters of one version of a projection."""
+
+    def __init__(self, progress: Progress, output: Output, settings: ProjectionSettings) -> None:
+        self._progress = progress
+        self._output = output
+        self._settings = settings
+        self._started = datetime.now(UTC)
+        _CREATED.labels(output.name)  # Prometheus sees no increase in a series that first appears above 0.
+        self._known = output.events
+        self.skipping = Skipping(output.sources)
+        self.foreign = frozenset[str]()
+        """The events that only another release handles, and the state row's marks."""
+        self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
+        self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._is_waiting)
+
+    def handled_anywhere(self, events: Iterable[str]) -> None:
+        """Takes note of the events that any release of the projection handles."""
+        self.foreign = frozenset(events) - self._known
+
+    async def waiting(self, db: AsyncConnection) -> dict[str, int]:
+        """Returns the sequence of the dead-lettered event by entity."""
+        return {row.stream.decode(): row.sequence for row in await db.execute(self._read_waiting)}
+
+    async def read(self, db: AsyncConnection, id: int | None = None) -> list[Letter]:
+        """Returns the unresolved letters, least recently tried first."""
+        query = sa.select(*LETTER.c[Letter._fields]).where(self._is_waiting).order_by(LETTER.c.time)
+        rows = await db.execute(query if id is None else query.where(LETTER.c.id == id))
+        # SQLite returns times without their zone.
+        return [
+            Letter(row.id, row.shard, row.stream.decode(), row.sequence, row.state, row.time.replace(tzinfo=UTC))
+            for row in rows
+        ]
+
+    def is_untried(self, letter: Letter) -> bool:
+        """True if an operator has asked for a retry or a drop, or if this process, perhaps a corrected release, has not
+        tried the event yet."""
+        return letter.state != "parked" or letter.time < self._started
+
+    def is_due(self, letter: Letter) -> bool:
+        return self.is_untried(letter) or letter.time < datetime.now(UTC) - timedelta(seconds=self._settings.again_s)
+
+    def sort(self, records: Iterable[Recorded], waiting: Collection[str]) -> Sorted:
+        """Splits a batch. ``waiting`` has the entities with a dead letter."""
+        wants = self._output.sources.wants
+        if not waiting and not self.foreign:
+            return Sorted([record for record in records if wants(record)], {}, {})
+        batch = Sorted([], {}, {})
+        for record in records:
+            is_wanted = wants(record)
+            if not is_wanted and f"{record.stream.partition('/')[0]}/{record.type}" not in self.foreign:
+                continue
+            if record.stream in waiting:
+                batch.behind.setdefault(record.stream, FailedEvent(record, _Behind("it waits for an earlier event")))
+            elif record.stream in batch.foreign:
+                continue
+            elif is_wanted:
+                batch.wanted.append(record)
+            else:
+                batch.foreign[record.stream] = FailedEvent(record, LookupError("only another release handles it"))
+        return batch
+
+    async def note_skipped(
+        self, db: AsyncConnection, records: Sequence[Recorded], foreign: Collection[str], held: Mapping[str, int]
+    ) -> None:
+        """Marks what a batch has left unread.
+
+        ``foreign`` is the value that ``sort`` has used. ``held`` has each entity's first event that a retry will read.
+        """
+        if held:
+            records = [each for each in records if each.stream not in held or each.sequence < held[each.stream]]
+        marks = self.skipping.new_marks(records, foreign)
+        if marks:
+            await self._progress.set_marks(db, marks, present=True)
+
+    async def add(self, db: AsyncConnection, failures: Collection[FailedEvent]) -> None:
+        if not failures:
+            return
+        rows = [await self._row(db, each) for each in failures]
+        await db.execute(sa.insert(LETTER), rows)
+        for row in rows:
+            if row["state"] == "parked":
+                _log.error(
+                    "projection.put_aside", projection=row["name"], entity=row["stream"].decode(), why=row["error"]
+                )
+                _CREATED.labels(row["name"]).inc()
+
+    async def add_dropped(self, db: AsyncConnection, failures: Collection[FailedEvent]) -> None:
+        """Lists events that were left out together with a dropped one."""
+        if failures:
+            await db.execute(sa.insert(LETTER), [await self._row(db, each) | {"state": "dropped"} for each in failures])
+
+    async def settle(self, db: AsyncConnection, letter: Letter, failure: FailedEvent | None) -> None:
+        """Stores the result of a retry. A later event that failed gets a letter of its own."""
+        this = LETTER.c.id == letter.id
+        if letter.state == "drop":
+            await db.execute(sa.update(LETTER).where(this).values(state="dropped"))
+        elif failure is not None and failure.record.sequence == letter.sequence:
+            await db.execute(sa.update(LETTER).where(this).values(await self._row(db, failure)))
+            return
+        else:
+            await db.execute(sa.delete(LETTER).where(this))
+        await self.add(db, [] if failure is None else [failure])
+
+    async def _row(self, db: AsyncConnection, failure: FailedEvent) -> dict[str, Any]:
+        record, error = failure
+        return {
+            "name": self._output.name,
+            "version": self._output.version,
+            "shard": record.shard,
+            "stream": record.stream.encode(),
+            "sequence": record.sequence,
+            "event": record.type,
+            "event_version": record.version,
+            "payload": record.payload,
+            "error": await storable(db, _described(error)[:_TEXT_MAX_CHARS]),
+            "trace": await storable(db, "".join(traceback.format_exception(error))[:_TEXT_MAX_CHARS]),
+            "time": datetime.now(UTC),
+            "state": "retry" if isinstance(error, _Behind) else "parked",
+        }
+
+    async def retry(self, store: Store, shards: Collection[int]) -> None:
+        """Retries the letters of these shards that are due."""
+        async with self._progress.engine.connect() as db:
+            due = [letter for letter in await self.read(db) if letter.shard in shards and self.is_due(letter)]
+        if due and (count := partition_count(store)) > 1:
+            # A retry reads the journal inside its transaction, for which other batches may have to wait.
+            with partial_reads() as missing:
+                await store.status()
+            due = [letter for letter in due if letter.shard % count not in missing]
+        is_table = self._output.telling is None
+        at_once = 1 if is_table else self._settings.tell_at_once
+        is_failing = False
+        for first in range(0, len(due), at_once):
+            some = due[first : first + at_once]
+            # While retries fail, a few per second are enough.
+            if not is_failing or (is_table and self.is_untried(some[0])):
+                results = await asyncio.gather(*(self._retry(store, each) for each in some), return_exceptions=True)
+                for result in results:
+                    if isinstance(result, BaseException):
+                        raise result
+                is_failing |= not any(results)
+
+    async def _retry(self, store: Store, letter: Letter) -> bool:
+        """Returns False if an event of the entity still cannot be applied."""
+        last, delivered = letter.sequence, None
+        if self._output.telling is not None:
+            async with self._progress.engine.connect() as db:
+                until = (await self._progress.positions(db)).get(letter.shard, 0)
+            delivered, last = await self._apply(store, None, letter, until)
+        async with self._progress.writing() as db:
+            until = await self._progress.lock(db, letter.shard)
+            found = await self.read(db, letter.id)
+            if not found:
+                return True
+            if delivered is None:
+                failures, last = await self._apply(store, db, found[0], until)
+            elif found[0].state == letter.state:
+                failures = delivered
+            else:
+                return False  # An operator has changed the letter meanwhile.
+            if not failures:
+                more = await store.read_stream(letter.stream, after=last, limit=1)
+                if more and more[0].position <= until:
+                    failures = {letter.stream: FailedEvent(more[0], _Behind("it is next"))}
+            await self.settle(db, found[0], failures.get(letter.stream))
+            is_dropped = found[0].state == "drop" and (self._output.deletes_rows or not self._output.has_rows)
+            if is_dropped and await _deletion_after(store, letter, until):
+                await db.execute(sa.delete(LETTER).where(LETTER.c.id == letter.id))
+        return not failures
+
+    async def _apply(
+        self, store: Store, db: AsyncConnection | None, letter: Letter, until: int
+    ) -> tuple[Mapping[str, FailedEvent], int]:
+        """Applies one batch of the entity's events from the letter on. Returns the failure and the last sequence."""
+        after = letter.sequence - (letter.state != "drop")
+        if self._output.deletes_rows and (deletion := await _deletion_after(store, letter, until)):
+            after = deletion - 1
+        page = await store.read_stream(letter.stream, after=after, limit=self._settings.events_max)
+        is_removed = after < letter.sequence and (not page or page[0].sequence > letter.sequence)
+        if is_removed and not self._output.sources.follows_state:
+            why = f"retention has removed event {letter.sequence} while it was a dead letter"
+            _log.error("projection.events_removed", projection=self._output.name, entity=letter.stream, why=why)
+        records: Sequence[Recorded] = [record for record in page if record.position <= until]
+        batch, last = self.sort(records, ()), records[-1].sequence if records else after
+        foreign = self.foreign
+        failures = {**batch.foreign, **await self._output.take(db, batch.wanted)}
+        if db is not None:
+            await self.note_skipped(db, records, foreign, sequences_of(failures))
+        return failures, last
+
+
+def sequences_of(failures: Mapping[str, FailedEvent]) -> dict[str, int]:
+    return {stream: failure.record.sequence for stream, failure in failures.items()}
+
+
+async def _deletion_after(store: Store, letter: Letter, until: int) -> int:
+    """Returns the sequence of the entity's newest deletion, if that lies between the letter and a position. Else 0."""
+    sequence = await newest_origin(store, letter.stream, None, None)
+    found = await store.read_stream(letter.stream, after=sequence - 1, limit=1) if sequence > letter.sequence else []
+    return sequence if found and found[0].position <= until else 0
+
+
+def letters_text(count: int) -> str:
+    which = "1 dead letter remains" if count == 1 else f"{count} dead letters remain"
+    return f"{which}. See `actorkit dead-letters list`"
+
+
+def _described(error: Exception) -> str:
+    try:
+        return repr(error)
+    except Exception:  # noqa: BLE001 - the class is the user's
+        return type(error).__name__

@@ -1,0 +1,488 @@
+"""Keeps one projection up to date with the journal, so that each event counts once.
+
+Rows and cursors are stored in one transaction, which begins by moving the cursors from where they were. A process that
+comes second moves nothing and stores nothing. So any number of processes may run, and die at any point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from math import inf
+from typing import Final
+
+import structlog
+from prometheus_client import Counter
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from actorkit._util.tasks import Tasks, log_crash
+from actorkit.errors import JournalError
+from actorkit.journal.partitioned.groups import partial_reads, partition_count
+from actorkit.journal.protocols import Recorded
+from actorkit.persistence.extension.stream_starts import Deleted
+from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
+from actorkit.persistence.records import stamp_of
+from actorkit.projection.database.progress import Progress, covers
+from actorkit.projection.logs.cursors import BrokenLog, Cursor, digest_of
+from actorkit.projection.logs.event_sources import EventSource
+from actorkit.projection.logs.partition_reader import PartitionReader
+from actorkit.projection.logs.reading import Page, ShardReader, heads_of, oldest_unread
+from actorkit.projection.outputs import Output, is_ended
+from actorkit.projection.running.deletions import forget_deleted
+from actorkit.projection.running.health import Health, ProjectionStopped, first_line
+from actorkit.projection.running.letters import DeadLetters, letters_text, sequences_of
+from actorkit.projection.running.spans import TracedOutput
+from actorkit.projection.running.token_letters import LettersOfToken
+from actorkit.projection.settings import ProjectionSettings
+from actorkit.transactions.shares import until_stored
+from actorkit.write_tokens import Scope
+
+_log = structlog.get_logger("actorkit.projection")
+
+_CHECK_S: Final = 1.0
+"""The interval between health checks, and the wait after a database has failed."""
+_ASK_S: Final = 0.25
+"""The interval at which a caller that waits for this process checks whether another one was quicker."""
+_SHORT_WAIT_S: Final = STATES_KEPT_S / 2
+"""Within this time, retention removes no state of a ``StateActor`` that was the latest when a wait began."""
+_UNATTENDED_CHECKS: Final = 60
+"""The number of checks without a projector for some shards before each warning. A starting node lacks one briefly."""
+_SPLIT_CHECKS: Final = 10
+"""The number of checks that must find another database. Nodes disagree briefly after a version was created again."""
+
+_TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
+
+
+class Projector:
+    """Runs one version of a projection."""
+
+    def __init__(self, source: EventSource, progress: Progress, output: Output, settings: ProjectionSettings) -> None:
+        self._source = source
+        self._progress = progress
+        self._output = output
+        self._traced = TracedOutput(output)
+        self._settings = settings
+        self._letters = DeadLetters(progress, output, settings)
+        self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
+        self.health = Health(source, progress, self._letters, output, settings.letters_max, self._shards)
+        self._doubtful: dict[int, int] = {}
+        """The position of each shard that was behind at the last look, and may lack a projector."""
+        self._unattended_checks = 0
+        self._split_checks = 0
+        self._cursors: dict[int, Cursor] = {}
+        self._is_stale = True
+        """True if the stored cursors may differ from ``_cursors``."""
+        self._own: set[int] = set()
+        """The shards that this process read last."""
+        self._mark: object = None
+        keeps = [type.cls.__keep__ for type in output.sources.types.values() if type.cls.__keep__ is not None]
+        self._may_miss_events = bool(keeps) and not output.deletes_rows
+        self._risky_lag_s = min(keeps).total_seconds() / 2 if self._may_miss_events else inf
+        self._warned_lag_s = 0.0
+        self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
+        self._reading_promises = asyncio.Lock()
+        self._has_moved = asyncio.Event()
+        """Set, and replaced, by each transaction of this process."""
+        self._tasks = Tasks(f"actorkit.projection.{output.name}", log_crash)
+        self._asking = Tasks(f"actorkit.projection.{output.name}.progress", lambda _task, _error: None)
+        """Owns ``_asked``. Its errors go to the callers that wait for it."""
+
+    def start(self) -> None:
+        """Projects until ``close`` is called."""
+        if (partitions := partition_count(self._source.store)) > 1:
+            self._reader = PartitionReader(
+                self._source.store, self._settings.events_max, partitions, self._source.mark_of
+            )
+        _TAKEN.labels(self._output.name)
+        self.health.gauges.open()
+        self._source.open()
+        self._tasks.keep_running(partial(self._repeat, self._measure_lag, _CHECK_S, first_s=_CHECK_S))
+        self._tasks.begin(self._check_and_project())
+
+    async def _check_and_project(self) -> None:
+        await self._until_it_works(self._check)
+        self._tasks.keep_running(partial(self._repeat, self._check, _CHECK_S, first_s=_CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._retry_letters, _CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._measure_unattended, _CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._project, 0))
+
+    async def close(self) -> None:
+        try:
+            await self._tasks.close()
+        finally:
+            self.health.gauges.close()
+            self._source.close()
+            self._reader.close()
+            # The read must end here. If the event loop's end cancels it again, aiosqlite can wait forever.
+            await self._asking.close()
+
+    async def _repeat(self, work: Callable[[], Awaitable[None]], every_s: float, first_s: float = 0) -> None:
+        await asyncio.sleep(first_s)
+        while True:
+            await self._until_it_works(work)
+            await asyncio.sleep(every_s)
+
+    async def _until_it_works(self, work: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                return await work()
+            except asyncio.CancelledError:
+                if is_ended():
+                    raise
+                _log.exception("projection.failed", projection=self._output.name)
+            except (SQLAlchemyError, JournalError, OSError) as error:
+                _log.warning("projection.waits", projection=self._output.name, why=first_line(error))
+            except Exception:  # noqa: BLE001 - logged with its traceback
+                _log.exception("projection.failed", projection=self._output.name)
+            self._is_stale = True
+            self.health.doubt()
+            await asyncio.sleep(_CHECK_S)
+
+    async def _check(self) -> None:
+        self._warn_of_unattended_shards()
+        self._compare_databases()
+        known = dict(self._cursors)
+        await self.health.check(is_routine=True)
+        self._source.set_database(self.health.database)
+        stored = self.health.cursors
+        if any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items()):
+            # A rebuild has reset them.
+            self._is_stale = True
+
+    def _warn_of_unattended_shards(self) -> None:
+        nodes = self._source.unattended_nodes()
+        self._unattended_checks = self._unattended_checks + 1 if nodes else 0
+        if nodes and self._unattended_checks % _UNATTENDED_CHECKS == 0:
+            why = "the events of these nodes wait. Run it there too, or use `actorkit projection run` instead"
+            _log.warning("projection.unattended", projection=self._output.name, nodes=nodes, why=why)
+
+    def _compare_databases(self) -> None:
+        nodes = self._source.nodes_with_other_database()
+        self._split_checks = self._split_checks + 1 if nodes else 0
+        self.health.set_split(nodes if self._split_checks >= _SPLIT_CHECKS else [])
+
+    async def _measure_lag(self) -> None:
+        """Batches report the lag. This does while there are none: in a pause, a stop, an outage or a slow delivery."""
+        if self.health.gauges.needs_measuring:
+            store, cursors = self._source.store, self.health.cursors
+            positions = {shard: cursors.get(shard, Cursor(0)).position for shard in self._shards()}
+            # The other tasks log the error, and the lag grows without a measurement.
+            with suppress(JournalError):
+                heads = await heads_of(store, list(positions)) if positions else {}
+                self.health.gauges.set_oldest(await oldest_unread(store, positions, heads))
+        lag_s = self.health.gauges.lag_s()
+        if lag_s <= self._risky_lag_s:
+            self._warned_lag_s = 0.0
+        elif lag_s > 2 * self._warned_lag_s:
+            why = "it lags by half of keep_deleted or more. Let it catch up, or lengthen keep_deleted"
+            _log.warning("projection.nears_retention", projection=self._output.name, why=why)
+            self._warned_lag_s = lag_s
+
+    async def _measure_unattended(self) -> None:
+        """Reports the shards of other nodes that were behind at the last look, and have not moved since."""
+        owners = self._doubtful_shards()
+        behind: dict[int, int] = {}
+        stalled: dict[int, int] = {}
+        oldest_us = None
+        if owners:
+            async with self._progress.engine.connect() as db:
+                positions = dict.fromkeys(owners, 0) | await self._progress.positions(db)
+            try:
+                heads = await heads_of(self._source.store, sorted(owners))
+                behind = {shard: positions[shard] for shard, head in heads.items() if positions[shard] < head}
+                stalled = {shard: heads[shard] for shard, at in behind.items() if self._doubtful.get(shard) == at}
+                oldest_us = await oldest_unread(self._source.store, positions, stalled)
+            except JournalError:
+                return  # The health check reports an outage.
+        self._doubtful = behind
+        self.health.gauges.unattended_us = oldest_us
+        self.health.unattended = ""
+        if stalled:
+            nodes = ", ".join(sorted({owners[shard] for shard in stalled}))
+            self.health.unattended = (
+                f"it lacks events of {len(stalled)} shards, because it does not run on {nodes}. If this lasts, run it "
+                "there too, or use `actorkit projection run`"
+            )
+
+    def _doubtful_shards(self) -> dict[int, str]:
+        return self._source.doubtful_shards()
+
+    async def _retry_letters(self) -> None:
+        if self.health.is_active:
+            await self._letters.retry(self._source.store, set(self._shards()))
+
+    # ----------------------------------------------------------------------------------------------------- projecting
+
+    def _shards(self) -> Sequence[int]:
+        return self._source.shards()
+
+    def _waits_for(self) -> str:
+        """Returns what keeps the projection from advancing although nothing has failed, or an empty string."""
+        return next(iter(self._reader.problems.values()), "").rstrip(".")
+
+    async def _project(self) -> None:
+        try:
+            has_more = self.health.is_active and await self._advance()
+            self.health.waits_for = self._waits_for()
+            if has_more:
+                return
+        except (SQLAlchemyError, JournalError, OSError) as error:
+            self.health.waits_for = first_line(error)
+            raise
+        except BrokenLog as broken:
+            self._is_stale = True
+            await self.health.stop(broken)
+            await self.health.check()
+        await asyncio.sleep(self._settings.poll_s)
+
+    async def _advance(self) -> bool:
+        """Projects one batch. Returns True if more is waiting."""
+        # The mark may miss a change, so the log is also read once a second.
+        mark = self._source.mark(), int(asyncio.get_running_loop().time() / _CHECK_S)
+        if self.health.blocked or (mark == self._mark and not self._is_stale):
+            return False
+        shards = self._shards()
+        # Another node has moved the cursor of a shard that was away.
+        self._is_stale |= not self._own.issuperset(shards)
+        self._own = set(shards)
+        if self._is_stale or any(shard not in self._cursors for shard in shards):
+            self._is_stale = False
+            self._cursors = await self._progress.load(shards)
+        pages = await self._reader.next(shards, self._cursors)
+        if pages:
+            # A shard may have moved during the read, to a later release with events that this code would skip.
+            kept = set(self._shards())
+            pages = [page for page in pages if page.shard in kept]
+        if pages or self._reader.is_complete:
+            self._begins([record for page in pages for record in page.records[:1]])
+        if not pages:
+            self._mark = mark if self._reader.is_complete else None
+            return False
+        self._moved(await (self._store(pages) if self._output.telling is None else self._deliver(pages)))
+        return self._reader.has_more
+
+    async def _store(self, pages: Sequence[Page]) -> Sequence[Page]:
+        async with self._progress.writing() as db:
+            moved = await self._move(db, pages)
+            records = await forget_deleted(db, self._output, [*_records(moved)])
+            waiting = await self._letters.waiting(db)
+            foreign = self._letters.foreign
+            batch = self._letters.sort(records, waiting)
+            failures = {**batch.foreign, **await self._traced.take(db, batch.wanted)}
+            await self._letters.add(db, failures.values())
+            await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
+        return moved
+
+    async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
+        """Delivers the events first, and then moves the cursors."""
+        async with self._progress.engine.connect() as db:
+            before = self._letters.sort(_records(pages), await self._letters.waiting(db))
+        failures = await self._traced.take(None, before.wanted)
+        async with self._progress.writing() as db:
+            moved = await self._move(db, pages)
+            await forget_deleted(db, self._output, [*_records(moved)])
+            # Meanwhile a dead letter may have been resolved, and another release may have started.
+            waiting = await self._letters.waiting(db)
+            behind = {stream: each for stream, each in before.behind.items() if stream not in waiting}
+            failures = {**self._letters.sort(_records(moved), ()).foreign, **failures, **behind}
+            shards = {page.shard for page in moved}
+            await self._letters.add(db, [each for each in failures.values() if each.record.shard in shards])
+        return moved
+
+    async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> list[Page]:
+        moved, events = await self._progress.move(db, [self._with_evidence(page) for page in pages])
+        self._letters.handled_anywhere(events)
+        self._is_stale |= len(moved) < len(pages)
+        return moved
+
+    def _with_evidence(self, page: Page) -> Page:
+        """Gives the page's end the anchor and the stamp of all that was consumed up to there."""
+        before, type_of = self._cursors[page.shard], self._output.sources.type_of
+        anchor, stamp = before.anchor, stamp_of(page.records[-1].metadata) if page.records else before.stamp
+        for record in reversed(page.records):
+            if record.sequence and (type := type_of(record)) is not None:
+                may_be_removed = type.cls.__keep__ is not None or type.keeps_state
+                anchor = "" if may_be_removed else digest_of(record)
+                break
+        return page._replace(last=page.last._replace(anchor=anchor, stamp=stamp))
+
+    def _warn_of_removal(self, pages: Sequence[Page]) -> None:
+        """Retention does not wait for projections. Warns once if it may have removed events before they were read."""
+        for record in _records(pages):
+            type = self._output.sources.type_of(record) if record.type == Deleted.event_name else None
+            keep = None if type is None else type.cls.__keep__
+            if keep is not None and record.time_us / 1e6 < time.time() - keep.total_seconds():
+                why = "the entity was deleted more than keep_deleted ago, so its earlier events may have been removed"
+                _log.warning("projection.events_removed", projection=self._output.name, entity=record.stream, why=why)
+                self._may_miss_events = False
+                return
+
+    def _begins(self, firsts: Sequence[Recorded]) -> None:
+        """Takes note of a batch's oldest records, before anything can fail."""
+        self.health.gauges.set_oldest(min((record.time_us for record in firsts), default=None))
+
+    def _moved(self, pages: Sequence[Page]) -> None:
+        """Takes note of the pages that were committed."""
+        if pages:
+            if self._may_miss_events:
+                self._warn_of_removal(pages)
+            _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
+            self._traced.passed({page.shard: page.last.position for page in pages})
+            self._cursors |= {page.shard: page.last for page in pages}
+            self._has_moved.set()
+            self._has_moved = asyncio.Event()
+
+    # -------------------------------------------------------------------------------------------------------- waiting
+
+    async def caught_up(self, deadline_s: float | None = None) -> None:
+        """Returns once all stored events are consumed and a new version is shown. Raises ``ProjectionStopped``."""
+        limit = asyncio.timeout(deadline_s)
+        try:
+            async with limit:
+                await self._until_caught_up()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            waiting = self.health.waiting or self.health.switch_waits
+            why = waiting and f": {waiting}"
+            raise TimeoutError(
+                f"Projection {self._output.name} has not caught up within {deadline_s:g} s{why}."
+            ) from None
+
+    async def _until_caught_up(self) -> None:
+        health = self.health
+        now_s = asyncio.get_running_loop().time
+        asked_s = now_s()
+        heads = await heads_of(self._source.store)
+        while True:
+            positions, _ = await self._how_far()
+            is_done = covers(positions, heads)
+            if is_done and self._may_have_skipped(asked_s):
+                asked_s = now_s()
+                heads = await heads_of(self._source.store)
+                is_done = covers(positions, heads)
+            if is_done or self._obstacle():
+                health.doubt()
+                await health.check(reached=heads if is_done else None)
+                why = health.stopped.text if health.stopped else health.switch_error if is_done else self._obstacle()
+                if why:
+                    raise ProjectionStopped(f"Projection {self._output.name} is stopped: {why}.")
+                if is_done and not health.switch_waits:
+                    return
+                if is_done:
+                    await asyncio.sleep(_CHECK_S)
+            await asyncio.sleep(self._settings.poll_s)
+            await self._wait_for_own_progress(heads)
+
+    def _may_have_skipped(self, asked_s: float) -> bool:
+        """True if the cursors may have passed a removed state whose successor lies beyond the heads of ``asked_s``."""
+        return self._output.sources.follows_state and asyncio.get_running_loop().time() - asked_s > _SHORT_WAIT_S
+
+    def _obstacle(self) -> str:
+        """Returns the reason if the projection will not advance by itself."""
+        health = self.health
+        if problem := health.stopped or health.split:
+            return problem.text
+        # A receiver may come back, but a handler that has failed in this process will fail again.
+        if health.blocked and self._output.telling is None and not self._has_untried_letters():
+            return health.blocked.text
+        return ""
+
+    def _has_untried_letters(self) -> bool:
+        shards = set(self._shards())
+        return any(each.shard in shards and self._letters.is_untried(each) for each in self.health.letters)
+
+    async def problem(self, deadline_s: float) -> str:
+        """Returns why it needs an operator, after waiting for the retries that this process is about to make."""
+        health, until_s = self.health, asyncio.get_running_loop().time() + deadline_s
+        await health.check()
+        while health.is_active and self._has_untried_letters() and asyncio.get_running_loop().time() < until_s:
+            await asyncio.sleep(_ASK_S)
+            await health.check()
+        if problem := health.stopped or health.blocked or health.split or health.skipped:
+            return problem.text
+        if health.letters:
+            return letters_text(len(health.letters))
+        return health.switch_error or health.rollback.error or health.waiting
+
+    async def reached(self, scope: Scope, what: str, deadline_s: float) -> None:
+        """Returns once everything that is stored of some entities by now is consumed. Raises ``TimeoutError``."""
+        store, health = self._source.store, self.health
+        why = "the journal has not answered, or has not stored all parts of a transaction"
+        try:
+            async with asyncio.timeout(deadline_s):
+                with partial_reads():  # Gives up on a frozen partition.
+                    await until_stored(store, scope.shards_in_doubt, scope.covers, self._reading_promises)
+                    asked_s = asyncio.get_running_loop().time()
+                    heads = await heads_of(store, scope.shards)
+                why = "it is behind"
+                await health.has_checked.wait()
+                if health.is_outdated:
+                    # The cursors may be past positions that the journal has used again.
+                    await health.check()
+                letters = LettersOfToken(store, scope)
+                while True:
+                    await self._wait_for_own_progress(heads, min(_ASK_S, deadline_s / 2))
+                    positions, waiting = await self._how_far()
+                    if covers(positions, heads) and self._may_have_skipped(asked_s):
+                        asked_s = asyncio.get_running_loop().time()
+                        with partial_reads():
+                            heads |= await heads_of(store, scope.shards)
+                    why = self._why_not_reached(heads, positions, await letters.among(waiting))
+                    if not why:
+                        return
+                    await asyncio.sleep(self._settings.poll_s)
+        except TimeoutError as error:
+            text = f"Projection {self._output.name} has not processed {what} within {deadline_s:g} s: {why}."
+            raise TimeoutError(text) from error
+
+    def _why_not_reached(
+        self, heads: Mapping[int, int], positions: Mapping[int, int], waiting: Mapping[str, int]
+    ) -> str:
+        health = self.health
+        if health.stopped:
+            return health.stopped.text
+        for stream in waiting:
+            return f"event {waiting[stream]} of {stream} is a dead letter. See `actorkit dead-letters list`"
+        if behind := {shard: head - at for shard, head in heads.items() if (at := positions.get(shard, 0)) < head}:
+            why = f"it is {sum(behind.values())} records behind"
+            if behind.keys().isdisjoint(self._shards()):
+                why += f" in shards of other nodes, which may not run version {self._output.version}"
+                why += " (`actorkit projection run` covers all shards)"
+            if problem := health.blocked or health.split:
+                why += f", and {problem.text}"
+            return why + (f", and {health.waiting}" if health.waiting else "")
+        return ""
+
+    async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
+        """Reads the positions and the dead letters, once for all concurrent callers."""
+        if self._asked is None or self._asked.done():
+            self._asked = self._asking.begin(self._ask())
+        return await asyncio.shield(self._asked)
+
+    async def _ask(self) -> tuple[dict[int, int], dict[str, int]]:
+        # In this order, so that the dead letters include all that the cursors have passed.
+        async with self._progress.engine.connect() as db:
+            return await self._progress.positions(db), await self._letters.waiting(db)
+
+    async def _wait_for_own_progress(self, heads: Mapping[int, int], at_most_s: float = _ASK_S) -> None:
+        """Waits while this process is working towards these heads. Polling the database would only slow it down."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(at_most_s):
+                while self.health.is_active and not self.health.blocked and self._is_short_of(heads):
+                    await self._has_moved.wait()
+
+    def _is_short_of(self, heads: Mapping[int, int]) -> bool:
+        cursors = self._cursors
+        return any(
+            shard in self._own and cursors.get(shard, Cursor(0)).position < head for shard, head in heads.items()
+        )
+
+
+def _records(pages: Sequence[Page]) -> Iterator[Recorded]:
+    return chain.from_iterable(page.records for page in pages)

@@ -1,0 +1,74 @@
+"""Watches a projection from outside, with nothing but its bookkeeping and the journal."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from typing import Any, Final
+
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncEngine
+
+from actorkit.journal.protocols import Store
+from actorkit.projection.database.kept import LETTER, STATE, WAITING
+from actorkit.projection.database.progress import Progress, covers
+from actorkit.projection.logs.reading import heads_of
+from actorkit.projection.running.health import WAITS, ProjectionStopped, journal_problem, stored_problem
+from actorkit.projection.running.letters import letters_text
+
+_POLL_S: Final = 0.25
+_STALLED_S: Final = 30.0
+"""The time without progress after which no process seems to run the projection."""
+_PROBLEM_S: Final = 3.0
+"""The same if a process has reported a problem. That report may be a second old."""
+
+
+async def wait_for(
+    store: Store, engine: AsyncEngine, name: str, version: int, report: Callable[[str, int, int], None]
+) -> None:
+    """Returns once a version has consumed all that is stored now, and is shown. Raises ``ProjectionStopped``."""
+    progress, goal = Progress(engine, name, version, nullcontext()), await heads_of(store)
+    letters = sa.select(LETTER.c.state).where(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
+    shown = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
+    last, since_s = -1, time.monotonic()
+    while True:
+        async with engine.connect() as db:
+            state, cursors = await progress.state(db), await progress.cursors(db)
+            waiting = (await db.scalars(letters)).all()
+            is_shown = (await db.scalar(shown) or 0) >= version
+        if state is None:
+            raise ProjectionStopped(f"{name} {version} was dropped.")
+        positions = {shard: cursor.position for shard, cursor in cursors.items()}
+        if problem := journal_problem(state, positions, store, await heads_of(store)):
+            raise ProjectionStopped(f"{name} {version} is stopped: {problem.text}.")
+        done = _count(positions, goal)
+        report("records", done, sum(goal.values()))
+        if done != last:
+            last, since_s = done, time.monotonic()
+        needs_operator = state.problem and not state.problem.startswith(WAITS)
+        is_stalled = time.monotonic() > since_s + (_PROBLEM_S if needs_operator else _STALLED_S)
+        # A letter in another state is about to be retried or dropped.
+        is_done = covers(positions, goal) and all(each == "parked" for each in waiting) and (is_shown or bool(waiting))
+        if is_done or is_stalled or state.state == "paused":
+            break
+        await asyncio.sleep(_POLL_S)
+    if why := await stored_problem(store, engine, name, version):
+        raise ProjectionStopped(f"{name} {version} is stopped: {why}.")
+    if not is_done:
+        raise ProjectionStopped(f"{name} {version} {_why_stalled(state)}")
+    if waiting:
+        raise ProjectionStopped(f"{name} {version} has caught up, but {letters_text(len(waiting))}.")
+
+
+def _count(positions: Mapping[int, int], goal: Mapping[int, int]) -> int:
+    return sum(min(positions.get(shard, 0), head) for shard, head in goal.items())
+
+
+def _why_stalled(state: sa.Row[Any]) -> str:
+    if state.state == "paused":
+        return f"is paused. Run `actorkit projection resume {state.name}`."
+    if state.problem.startswith(WAITS):
+        return f"is stalled: {state.problem}."
+    return f"is stopped: {state.problem}." if state.problem else "is stalled. Is a process running it?"

@@ -1,0 +1,114 @@
+"""The values that a view lacks although its shard is current: those that cannot be computed, or cannot be decoded.
+
+If a shard's owner cannot compute a value, it replicates a placeholder that no node can decode. A node that receives one
+replays the entity itself. So every node either gets the value or knows that it lacks it.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import structlog
+
+from actorkit.ids import PersistenceId, shard_of
+from actorkit.readmodel.reading.value_versions import (
+    is_placeholder,
+    sequence_of,
+    value_version_in,
+    value_version_of,
+    versioned,
+)
+from actorkit.readmodel.replication.catalog import Catalog
+from actorkit.readmodel.replication.tables import Tables
+
+_log = structlog.get_logger("actorkit.readmodel")
+
+
+def placeholder(sequence: int) -> bytes:
+    """Return the stand-in for the value of this version of an entity. The real value replaces it."""
+    return versioned(value_version_of(sequence, 0), b"\xc1")
+
+
+def _entity_of(key: str) -> PersistenceId:
+    type, _, id = key.split("/", 2)
+    return PersistenceId(type, id)
+
+
+class Missing:
+    """The keys of one node whose values are missing or stale."""
+
+    def __init__(self, tables: Tables, shards: int) -> None:
+        self._tables = tables
+        self._shards = shards
+        self._skipped: dict[str, int] = {}
+        """The keys whose values cannot be had, each with the value version that the view held at that time."""
+        self._undecodable: dict[int, dict[str, None]] = {}
+        """By shard, the keys of the placeholders whose values this node must compute."""
+        self._logged: set[str] = set()
+
+    def _held(self, key: str) -> int:
+        return max((values.value_version(id) for values, id in self._tables.located([key])), default=0)
+
+    def skip(self, key: str) -> None:
+        """Record that this node cannot compute a value."""
+        self._skipped[key] = self._held(key)
+        self._undecodable.get(shard_of(str(_entity_of(key)), self._shards), {}).pop(key, None)
+
+    def skipped(self, prefix: str = "") -> set[PersistenceId]:
+        """Return the entities that still lack a value in the views with this key prefix. Any thread may call it."""
+        skipped = self._skipped.copy().items()
+        return {_entity_of(key) for key, held in skipped if key.startswith(prefix) and self._held(key) <= held}
+
+    def awaiting_replay(self, prefix: str, shards: Iterable[int]) -> Iterator[PersistenceId]:
+        """Yield the entities whose values a view does not have yet, although these shards are up to date."""
+        if not self._undecodable:
+            return
+        for shard in shards:
+            yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
+
+    def not_decoded(self, key: str, data: bytes) -> None:
+        """Record that another node's value cannot be decoded."""
+        stream = str(_entity_of(key))
+        if is_placeholder(value_version_in(data)):
+            self._undecodable.setdefault(shard_of(stream, self._shards), {})[key] = None
+            return
+        self.skip(key)
+        view = key.split("/")[1]
+        if view not in self._logged:
+            self._logged.add(view)
+            why = "Another node publishes a value of another type. Raise the version of the published method."
+            _log.error("readmodel.stream_skipped", stream=stream, view=view.partition("@")[0], why=why)
+
+    @property
+    def needs_replays(self) -> bool:
+        """Whether a value waits to be computed by a replay of its own."""
+        return any(self._undecodable.copy().values())
+
+    def to_replay(self, catalog: Catalog) -> Iterator[tuple[int, list[str]]]:
+        """Yield each shard with the entities that must be replayed, until the views show their values."""
+        for shard, keys in list(self._undecodable.items()):
+            replica = catalog.replica(shard)
+            for key in list(keys):
+                data = replica.entries.get(key)
+                if data is None or sequence_of(self._held(key)) >= max(1, sequence_of(value_version_in(data))):
+                    del keys[key]
+            if not keys:
+                del self._undecodable[shard]
+            elif catalog.is_complete(shard):
+                yield shard, [str(_entity_of(key)) for key in keys]
+
+    def removed(self, keys: Iterable[str]) -> None:
+        """Forget keys that have left the views."""
+        if self._skipped:
+            for key in keys:
+                self._skipped.pop(key, None)
+
+    def forget(self, shard: int | None = None) -> None:
+        """Forget the keys of one shard or of all, because they are read again."""
+        self._skipped = {
+            key: held
+            for key, held in self._skipped.items()
+            if shard is not None and shard_of(str(_entity_of(key)), self._shards) != shard
+        }
