@@ -306,8 +306,9 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
     for given in serve:
         pool, count = given.rsplit("=", 1) if "=" in given else (given, str(default))
         if not pool or pool in pools or not count.isdecimal() or int(count) < 1:
+            value = "=".join(map(shown, given.rsplit("=", 1)))
             raise click.BadParameter(
-                f"{shown(pool)!r} is invalid. Name each pool once, with at least one slot, as in gpu or gpu=4.",
+                f"{value!r} is invalid. Name each pool once, with at least one slot, as in gpu or gpu=4.",
                 param_hint="--serve",
             )
         pools[pool] = int(count)

@@ -358,7 +358,7 @@ async def test_read_only_and_off(bank):
         address = (await until(lambda: _member(system))).labels["operations"]
         async with aiohttp.ClientSession() as session, session.get(f"http://{address}/console") as response:
             assert (system.console_url, response.status) == ("", 404)
-    with pytest.raises(ConfigurationError, match="readonly"):
+    with pytest.raises(ConfigurationError, match="console= or ACTORKIT_CONSOLE must be 'on', 'read-only' or 'off'"):
         ActorSystem(console="readonly")
 
 

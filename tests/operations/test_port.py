@@ -148,7 +148,7 @@ async def test_it_is_there_only_where_it_is_asked_for(tmp_path: Path, monkeypatc
     monkeypatch.setenv("ACTORKIT_OPERATIONS", "127.0.0.1:0")
     async with port_of(ActorSystem("memory://")) as port:
         assert (await got(port, "/cluster/members"))[0] == 200
-    with pytest.raises(ConfigurationError, match="nonsense"):
+    with pytest.raises(ConfigurationError, match="must have the form host:port"):
         await ActorSystem("memory://", operations="nonsense").start()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import msgspec
 import pytest
 
 from actorkit import Actor, Rejected
@@ -175,7 +176,7 @@ async def test_a_wrong_history_is_told(simulated_cluster: SimulatedClusters) -> 
     await pool.change(PoolChange(capacity=4))
     number = cluster.recorder.invoke("liar", "pool/p", "describe", (), at_us=10**9)
     seen = await pool.describe()
-    wrong = {**{name: getattr(seen, name) for name in seen.__struct_fields__}, "capacity": 5}
+    wrong = msgspec.structs.replace(seen, capacity=5)
     cluster.recorder.replied(number, wrong, at_us=10**9 + 1)
     with pytest.raises(AssertionError, match="pool/p: not linearizable"):
         cluster.check(PoolModel())

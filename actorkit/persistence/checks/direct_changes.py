@@ -20,14 +20,16 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import is_
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actorkit.errors import DeclarationError
-from actorkit.journal.writer import GroupCommit
 from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import find_difference, is_same_atom
+
+if TYPE_CHECKING:
+    from actorkit.journal.writer import GroupCommit
 
 _SHARE: Final = 0.02
 _SAVED_MAX_S: Final = 0.2
