@@ -30,7 +30,7 @@ def as_meant(text: str) -> str:
 
 
 def variable(name: str) -> str | None:
-    """Return the value of an environment variable ``as_meant``, or ``None`` if it is unset."""
+    """Return the value of an environment variable without stray spaces and quotes, or ``None`` if it is unset."""
     if name not in os.environ:
         return None
     return as_meant(os.environ[name])

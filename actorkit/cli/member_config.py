@@ -153,7 +153,7 @@ def blaming(name: str) -> Generator[None]:
 
 
 def member_config_option(command: F) -> F:
-    """Add ``--config`` to a ``MemberCommand``. It must stand below ``journal_option``, whose own it replaces."""
+    """Add ``--config`` to a ``MemberCommand``. It replaces the ``--config`` of a decorator that stands above it."""
     help = "A TOML file with these options and all settings. The command line and the environment override it."
     return config_option(command, _read, help)
 

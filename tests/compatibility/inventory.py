@@ -30,6 +30,7 @@ from prometheus_client.parser import text_string_to_metric_families
 PUBLIC_MODULES = (
     "actorkit",
     "actorkit.actor",
+    "actorkit.cli.node_options",
     "actorkit.clock",
     "actorkit.cluster",
     "actorkit.errors",

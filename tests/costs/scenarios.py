@@ -115,7 +115,7 @@ SCENARIOS = {
     "keyed command": Scenario(keyed_command),
     "100 keyed commands at once, after 10,000 keys": Scenario(keyed_commands_at_once, warm_ups=100, counted=10),
     "reservation of the capacity service, with its view": Scenario(reservation, entities=(Pool,)),
-    "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows),
+    "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows, warm_ups=1, counted=10),
     "command that sends a message, with its delivery": Scenario(message),
     "keyed transaction of two entities": Scenario(transaction),
     "run of three commands": Scenario(run_of_commands),

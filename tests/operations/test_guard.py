@@ -93,7 +93,7 @@ async def test_the_token_can_be_required_from_everyone(tmp_path, routes, monkeyp
         assert (await ask(it.address, "/metrics", it.bearer)).status == 200
         assert (await ask(it.address, "/console/static/console.css")).status == 200
         assert (await ask(it.address, "/console")).headers["Cache-Control"] == "no-store"
-    with pytest.raises(ConfigurationError, match="'tokens'"):
+    with pytest.raises(ConfigurationError, match="ACTORKIT_OPERATIONS_ACCESS must be 'local' or 'token'"):
         ActorSystem(operations_access="tokens")
 
 

@@ -74,7 +74,10 @@ class PromiseSpec(StoreSpec):
 
     async def test_a_guard_is_checked_like_a_promise_and_not_kept(self, store: Store, promises: Promises) -> None:
         if not store.capabilities.checks_guards:
-            pytest.skip("The store has no guards.")
+            # A reader then sends an ordinary promise, which the store must keep.
+            assert await store.append([promising(some_append(0), B)]) == [Appended(1)]
+            assert await pending(store) == [("pool/b", b"for b")]
+            return
         guard = replace(B, body=GUARD)
         assert await store.append([promising(some_append(0), guard)]) == [Appended(1)]
         assert await pending(store) == []

@@ -20,10 +20,18 @@ from click.core import ParameterSource
 
 from actorkit import logs
 from actorkit import run as run_loop
-from actorkit.cli.config_file import ConfigError
-from actorkit.cli.config_options import env_option as option
-from actorkit.cli.member_config import MemberCommand, member_config_option, place_of
-from actorkit.cli.serving import check_http, check_journal, member_options, pop_member_options, report_checked
+from actorkit.cli.node_options import (
+    ConfigError,
+    MemberCommand,
+    check_http,
+    check_journal,
+    member_config_option,
+    member_options,
+    place_of,
+    pop_member_options,
+    report_checked,
+)
+from actorkit.cli.node_options import env_option as option
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
 from examples.capacity_service.http.deprecated import warn

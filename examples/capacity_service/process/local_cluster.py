@@ -12,8 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from actorkit._util.stray_text import variable
-from actorkit.cli.config import placed
+from actorkit.cli.node_options import placed, variable
 from actorkit.journal.urls import redact
 from examples.capacity_service.process.program import IN_A_CLONE, Program
 from examples.capacity_service.process.settings import Address

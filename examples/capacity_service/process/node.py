@@ -15,7 +15,7 @@ import structlog
 from aiohttp import web
 
 from actorkit import ActorSystem
-from actorkit._util.redaction import shown
+from actorkit.cli.node_options import shown
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
 from examples.capacity_service.entity import Pool, PoolSettings

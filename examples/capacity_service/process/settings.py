@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from actorkit import SystemSettings
+from actorkit.cli.node_options import host_and_port
 from actorkit.journal.protocols import Store
-from actorkit.remoting.security import host_and_port
 
 __all__ = ["Address", "NodeSettings"]
 
