@@ -84,7 +84,7 @@ _FORGOTTEN_PER_EVENT: Final = 100
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SLOT: Final = timedelta(milliseconds=250)
 """A pool indexes its unconfirmed holds by the *slot* of this length in which they end."""
-_OVERDUE_MAX: Final = 100
+_OVERDUE_MAX: Final = 10
 """One command frees at most this many further holds, so that a pool serves its customers during a mass expiry."""
 _SLOTS_SEARCHED_MAX: Final = 100
 """Bounds the search for those holds after a long outage."""

@@ -74,7 +74,7 @@ def test_a_late_reminder_frees_other_holds_but_none_that_can_still_be_confirmed(
 def test_a_command_frees_a_bounded_number_and_a_cancelled_reminder_none() -> None:
     holds = [Held(f"h{number}", 1, NOON) for number in range(300)]
     later = NOON + timedelta(days=3_000)
-    assert len(expired_by("h0", later, *holds)) == 101
+    assert len(expired_by("h0", later, *holds)) == 11
     assert expired_by("h0", later, *holds, Confirmed("h0")) == []
     assert expired_by("forgotten", later, *holds) == []
 
@@ -88,7 +88,7 @@ async def test_overdue_holds_are_freed_together_and_leave_no_reminder(actor_syst
     system = await actor_system(Pool, journal=system.store)
     with mock.patch.object(Pool, "emit", autospec=True, side_effect=Pool.emit) as emit:
         await until_reserved(system.get(Pool, "p"), 7)
-    assert len([call for call in emit.call_args_list if call.args[1:]]) == 3
+    assert len([call for call in emit.call_args_list if call.args[1:]]) == 23
     assert await reminders(system) == {"later"}
     version = 1 + 251 + 250
     await system.view(Pool.availability).wait_for("p", version=version, deadline_s=5)
