@@ -10,7 +10,13 @@ transactions also share fewer commits. So it acts only when holds are about to t
 
 **The window limit** acts at once. It allows as many attempts as were decided in the last 0.7 s, the *window*, plus 16.
 For example, a node that decides 100 attempts a second runs 86 at a time. By Little's law each then takes 0.86 s,
-however many wait. This helps only if attempts slow each other down, so there are exceptions:
+however many wait.
+
+Attempts that share their commits end together, in waves. A whole wave falls into one window, however long it took, so
+each wave would let in a larger one. On a full event loop, attempts that outlast the window therefore count for less:
+140 that took 1.4 s count as 70.
+
+The window helps only if attempts slow each other down, so there are exceptions:
 
 - The limit is off while attempts take under 0.1 s on average.
 - The window grows as the event loop gets idle. Attempts then wait for something else, such as a failed node.
@@ -39,7 +45,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from actorkit.load.backlog import CALM_S, OVERLOADED_SHARE, SIMILAR
@@ -68,6 +74,8 @@ _WINDOW_S: Final = 0.7
 """The longest transactions take a few times the average, and must still end within their holds."""
 _BUSY_SHARE: Final = 0.5
 """If the loop is busy for a smaller share of the time, the window is longer by the same factor."""
+_FULL_SHARE: Final = 0.75
+"""Above this share, attempts are slow because they wait for the loop."""
 _IDLE_SHARE: Final = 0.1
 """Below this share, the window sets no limit."""
 _PROMPT_S: Final = 0.3
@@ -300,6 +308,8 @@ class Admission:
         if needed <= 0 or share < _IDLE_SHARE or now_s > self._slow_since_s + _PROMPT_COUNTS_S:
             return True
         window_s = _WINDOW_S * max(_BUSY_SHARE / share, 1)
+        if share > _FULL_SHARE and self._decided_average_s > window_s:
+            needed = ceil(needed * self._decided_average_s / window_s)
         return needed <= len(self._decided_s) and self._decided_s[-needed] > now_s - window_s
 
     def _needed_s(self, applicant: Applicant, now_s: float) -> float:

@@ -8,7 +8,7 @@ import pytest
 from actorkit import atomically
 from actorkit.load.admission import RUNNING_MAX, Admission
 from actorkit.transactions.hops import HOLD_S
-from tests.sharding.slow_world import Quote, ids_owned_by, names, offer, run
+from tests.sharding.slow_world import Diary, Quote, ids_owned_by, names, offer, run
 
 pytestmark = pytest.mark.thorough
 
@@ -178,6 +178,30 @@ def test_a_burst_of_transactions_on_a_busy_node_makes_no_hold_time_out(monkeypat
     assert set(names(outcomes)) == {"answered"}
     assert counters.transaction_retries == 0
     assert counters.transaction_doubts == 0
+
+
+def test_waves_of_attempts_that_share_their_commits_shrink_to_the_window(monkeypatch):
+    lasted_s = []
+    ended = Admission.ended
+
+    def note_end(admission, applicant, turn, seconds, **outcome):
+        lasted_s.append(seconds)
+        ended(admission, applicant, turn, seconds, **outcome)
+
+    async def book(system, number):
+        await atomically(*(system.get(Diary, f"{number}-{night}").note(3) for night in range(3)))
+
+    async def story(world):
+        (node,) = world.nodes
+        delay_appends(node.system, monkeypatch, seconds=0.01, turns=4)
+        await offer(world, node, lambda system, number: book(system, f"calm-{number}"), rate=70, seconds=1)
+        await offer(world, node, book, rate=200, seconds=5)
+
+    monkeypatch.setattr(Admission, "ended", note_end)
+    run(story)
+    later_s = lasted_s[len(lasted_s) // 2 :]
+    assert len(later_s) > 300
+    assert max(later_s) < 1.1, "the window of 0.7 s, and the time of the further attempts"
 
 
 async def book_two(system, first, second):
