@@ -66,7 +66,7 @@ class GCTuning:
 def tune_gc() -> GCTuning:
     """Makes Python's garbage collector run less often in this process, as `actorkit.run` does.
 
-    With the default thresholds, a busy node spends about a tenth of its time scanning calls that are in flight. Use
+    With the default thresholds, the garbage collector of a busy node keeps scanning the calls that are in flight. Use
     this where something else runs the event loop, such as uvicorn or `asyncio.run`::
 
         async with tune_gc(), system:

@@ -247,7 +247,7 @@ class Runs(Protocol):
         ...
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
-        """Count the runs by type and phase. This scans the table, which takes under a second for a million runs."""
+        """Count the runs by type and phase. This scans the table."""
         ...
 
 

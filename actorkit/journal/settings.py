@@ -13,17 +13,13 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of group commit, which stores the appends of one process in shared transactions."""
 
     batch_max_appends: int = 4096
-    """The maximum number of appends in one commit. Larger batches need fewer disk flushes, but each append adds about
-    10 µs to the commit.
-    """
+    """The maximum number of appends in one commit. Larger batches need fewer disk flushes, but take longer."""
     batch_max_bytes: int = 8 << 20
     """The maximum size of one commit. A larger append is committed alone. Up to 64 appends may have to share a commit,
     to keep one sender's messages to one receiver in order. That commit can exceed this limit and ``batch_max_appends``.
     """
     queue_max_appends: int = 65_536
-    """The maximum number of appends that wait for a commit, about 1 s of work at full speed. Further commands get
-    ``Overloaded``.
-    """
+    """The maximum number of appends that wait for a commit. Further commands get ``Overloaded``."""
     queue_max_bytes: int = 64 << 20
     """The maximum size of the appends that wait for a commit. Further commands get ``Overloaded``."""
     append_timeout_s: float = 10.0
@@ -75,13 +71,10 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     pages in memory.
     """
     streams_cached_max: int = 100_000
-    """The number of streams whose row ids the writer caches, at about 250 bytes each. Any other stream costs one
-    look-up per commit.
-    """
+    """The number of streams whose row ids the writer caches. Any other stream costs one look-up per commit."""
     checkpoint_pages: int = 16_000
     """The approximate size of the write-ahead log, in 4 KiB pages, that triggers a checkpoint. A smaller value rewrites
-    the same pages more often (4,000 costs a tenth of the throughput). A larger value means a larger file and a slower
-    start after a crash.
+    the same pages more often. A larger value means a larger file and a slower start after a crash.
     """
     wal_max_bytes: int = 256 << 20
     """The size at which the write-ahead log is truncated. Truncating waits for readers. Use at least twice the size
@@ -95,8 +88,8 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the writer's page cache."""
     process_after_appends: int | None = 1_000
     """A separate process takes over the writing after this many appends. Only commits of 16 or more appends count. The
-    process roughly doubles the throughput and costs about 30 MiB. Use 0 to start it at once, and ``None`` never to
-    start it.
+    process writes on another core, and costs the memory of one more Python. Use 0 to start it at once, and ``None``
+    never to start it.
     """
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
@@ -110,7 +103,7 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     connections_max: int = 4
     """The number of connections that a journal opens on demand. Reads may use all but one. Appends and heartbeats have
-    priority, and open up to two more if they would have to wait. Each connection uses 5 to 10 MiB on the server.
+    priority, and open up to two more if they would have to wait.
     """
     idle_timeout_s: float = 5.0
     """The time after which an unused connection is closed. The connection for appends is checked instead."""
@@ -135,9 +128,7 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     replay_max_bytes: int = 4 << 20
     """The maximum size of one page of events during replay. A larger event is read alone."""
     streams_cached_max: int = 100_000
-    """The number of streams whose row ids are cached, at about 250 bytes each. Any other stream costs one look-up per
-    commit.
-    """
+    """The number of streams whose row ids are cached. Any other stream costs one look-up per commit."""
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
     lock_directory: str | None = None

@@ -23,7 +23,7 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     batch_bytes: int = 1 << 16
     """The number of bytes after which a node stops sending to a peer, and waits for an acknowledgement. Unsent changes
     are merged by key, so the backlog is bounded by the number of keys. Larger batches let a distant node catch up
-    sooner, but block its event loop for longer (about 5 ms for 64 KiB of small values).
+    sooner, but block its event loop for longer.
     """
     answer_timeout_s: float = 5.0
     """How long a node waits for a peer's reply. After that, it treats the updates that it sent to that peer as lost,

@@ -64,7 +64,7 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     outcomes_max: int = 100_000
     """The maximum number of recorded outcomes in one run's history. A run that exceeds it is held, and retrying the run
-    allows as many again. Replaying an outcome takes about 20 µs. `run.again` starts a new history.
+    allows as many again. `run.again` starts a new history.
     """
 
     requests_max: int = 500

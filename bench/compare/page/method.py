@@ -42,8 +42,7 @@ METHOD = """\
   limit, and the limit of 100,000 active entities, only in the last load on the large journal. No key gets old enough
   to expire, and no retention runs. The other peers get a short warm-up, so their tables stay smaller than actorkit's.
 - **Keys.** A busy entity has a filter in memory that recognises nearly all new keys, so they need no read. After an
-  activation it loads that filter during the warm-up. Results that name actorkit 0.3.0, and the peers' results from the
-  same commit, had no such filter: actorkit looked every key up in the journal.
+  activation it loads that filter during the warm-up.
 - **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
   settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
 - **Pure and compiled.** actorkit runs as pure Python unless a figure says compiled. On a machine with a C compiler, the
