@@ -89,11 +89,14 @@ only one to a queue. So other calls do not wait behind thousands of reminders, e
 _YIELD_S: Final = 0.02
 """The pause after a full slice while calls wait for admission. It counts as other work."""
 _QUEUED_MAX_BYTES: Final = 64 << 10
-"""While more than this waits for the journal, a slice starts only after the previous one has been answered.
+"""No slice starts while more than this waits for the journal in large appends of reminders.
 
 ``deliveries_max`` does not bound what reminders store. If each of 4,000 emits 100 events, a call would wait for seconds
-behind their commits.
+behind their commits. Other appends do not count, because a pause would not make them fewer.
 """
+_SMALL_BYTES: Final = 512
+_SMALL_EVENTS: Final = 2
+"""An append within both limits is small. One commit takes ``deliveries_max`` of those, so they need no pause."""
 _CHANNELS_MAX: Final = 1_000
 """The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
@@ -143,7 +146,6 @@ class Relay:
         self._unfired: OrderedDict[Key, Due] = OrderedDict()
         """The deliveries of reminders that wait for a slice, oldest first."""
         self._is_firing = False
-        self._last_fired: Key | None = None
         self._last_queued: Call[Any] | None = None
         """The last delivery of the latest slice that reached ``_SLICE_QUEUED``."""
         self._in_progress_bytes = 0
@@ -402,7 +404,7 @@ class Relay:
     def _fire_slice(self, waits_since_us: int) -> None:
         """Deliver the oldest reminders. A jump of the clock changes only the length of one slice."""
         now_us = self._clock.wall_us()
-        if not self._closed and self._last_fired in self._calls and self._writer.queued_bytes > _QUEUED_MAX_BYTES:
+        if not self._closed and self._has_queued_much():
             self._loop.call_later(_YIELD_S, self._fire_slice, now_us)
             return
         end_us = now_us + max(_SLICE_US, (now_us - waits_since_us) // 4)
@@ -421,7 +423,6 @@ class Relay:
                     continue
                 if self._has_queue(due.stream):
                     queued += 1
-                self._last_fired = key
                 self._deliver(due)
                 if queued == _SLICE_QUEUED:
                     self._last_queued = self._calls.get(key)
@@ -429,6 +430,20 @@ class Relay:
                     break
         finally:
             self._end_slice()
+
+    def _has_queued_much(self) -> bool:
+        """Return whether the large appends of reminders that wait for the journal exceed ``_QUEUED_MAX_BYTES``."""
+        if self._writer.queued_bytes <= _QUEUED_MAX_BYTES:
+            return False
+        large_bytes = 0
+        for append, size_bytes in self._writer.queued_appends():
+            if size_bytes <= _SMALL_BYTES and len(append.events) <= _SMALL_EVENTS:
+                continue
+            if append.settles is not None and append.settles.name is not None:
+                large_bytes += size_bytes
+                if large_bytes > _QUEUED_MAX_BYTES:
+                    return True
+        return False
 
     def _has_queue(self, stream: str) -> bool:
         entity = self._region.memory.here.get(PersistenceId.parse(stream))

@@ -84,6 +84,16 @@ class Parrot(PersistentActor[Diary, Heard], name="courier.parrot"):
         self.remind(text.split()[0], call, after=timedelta(seconds=after_s))
 
     @command
+    def chatter_later(self, name: str, events: int) -> None:
+        self.remind(name, self.chatter(events), after=timedelta(seconds=1))
+
+    @command
+    def chatter(self, events: int) -> None:
+        Parrot.tried.append((self.entity_id, "", self.context.now_us / 1e6))
+        for _ in range(events):
+            self.emit(Heard("", ""))
+
+    @command
     def forget_about(self, word: str) -> None:
         self.forget(word)
 
@@ -483,6 +493,37 @@ async def test_reminders_that_store_much_wait_for_the_journal(nodes: Nodes, jour
     assert 0 < len(Parrot.tried) < 500
     journal.let_go()
     await until(lambda: system.relay.delivered == 1_000)
+
+
+@pytest.mark.thorough
+async def test_reminders_with_many_small_events_wait_for_the_journal(nodes: Nodes, journal: ScriptedJournal) -> None:
+    system = await nodes.start(journal, append_timeout_s=100.0)
+    await asyncio.gather(*(system.get(Parrot, "a").chatter_later(f"n{number}", 10) for number in range(1_000)))
+    journal.hold()
+    await asyncio.sleep(2)
+    assert 0 < len(Parrot.tried) < 700
+    journal.let_go()
+    await until(lambda: system.relay.delivered == 1_000)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("reminders", "other_bytes"), [(3_000, 0), (500, 100_000)])
+async def test_reminders_that_store_little_do_not_wait_for_the_journal(
+    nodes: Nodes, journal: ScriptedJournal, reminders: int, other_bytes: int
+) -> None:
+    system = await nodes.start(journal, append_timeout_s=100.0)
+    await asyncio.gather(*(system.get(Parrot, "a").note(f"n{number}", 1) for number in range(reminders)))
+    journal.hold()
+    others = []
+    for _ in range(4):
+        others.append(asyncio.ensure_future(system.get(Parrot, "b").hear("somebody", "x" * other_bytes)))
+        await asyncio.sleep(0.1)
+    await asyncio.sleep(2)
+    fired = len(Parrot.tried) - len(others)
+    journal.let_go()
+    await asyncio.gather(*others)
+    await until(lambda: system.relay.delivered == reminders)
+    assert fired == reminders
 
 
 @pytest.mark.thorough
