@@ -138,6 +138,17 @@ async def test_a_node_with_many_commands_in_flight_keeps_its_saved_time(nodes, m
         await stores[0].stock(1, "after")
 
 
+async def test_a_node_that_is_idle_after_a_burst_watches_every_call(nodes):
+    system = await nodes.start()
+    stores = [system.get(Store, str(number)) for number in range(100)]
+    for _ in range(3):
+        await asyncio.gather(*(store.stock(1) for store in stores))
+    await asyncio.sleep(2)
+    await stores[0].stock(1)
+    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
+        await stores[0].stock(1, "after")
+
+
 @pytest.mark.thorough
 async def test_an_unwatched_change_reaches_no_snapshot(nodes, busy):
     journal = nodes.journal()

@@ -36,6 +36,8 @@ _SAVED_MAX_S: Final = 0.2
 """The most time that a node saves up for watching, and the most that it owes."""
 _REST_MIN_S: Final = 0.05
 _BUSY_REST_MIN_S: Final = 0.2
+_BUSY_FOR_S: Final = 1.0
+"""How long a large commit makes the node count as busy, if no other commit follows."""
 _CALL_S: Final = 30e-6
 _PART_S: Final = 1.2e-6
 """The estimated costs of a watched call, and of each value that it notes. A measurement would make simulations vary."""
@@ -90,7 +92,8 @@ class ChangeChecks:
         if method.watched < _FIRST_CALLS or method.is_caught or method.may_explain_divergence:
             return
         rest_min_s = _REST_MIN_S
-        if any(writer.is_busy for writer in self._writers):
+        busy_since_s = self._loop.time() - _BUSY_FOR_S
+        if any(writer.is_busy and writer.last_batch_s > busy_since_s for writer in self._writers):
             rest_min_s = _BUSY_REST_MIN_S
         elif self._saved_s >= 0:
             return
