@@ -33,6 +33,12 @@ OLD_MODULES: Final[dict[str, dict[str, DeprecatedName] | RemovedName]] = {
     "actorkit.persistence.past": _moved_to("actorkit", "Past"),
     "actorkit.readmodel.derived": _moved_to("actorkit.readmodel", "Derived"),
     "actorkit.readmodel.entry": _moved_to("actorkit.readmodel", "Entry"),
+    # Pickles of 0.5.0 name these five modules.
+    "actorkit.persistence.stream_starts": _moved_to("actorkit", "Deleted", since="0.6.0"),
+    "actorkit.projection.health": _moved_to("actorkit.projection", "ProjectionStopped", since="0.6.0"),
+    "actorkit.readmodel.index": _moved_to("actorkit.readmodel", "Entry", "Found", since="0.6.0"),
+    "actorkit.readmodel.live_pages": _moved_to("actorkit.readmodel", "LivePage", since="0.6.0"),
+    "actorkit.readmodel.pages": _moved_to("actorkit.readmodel", "Page", since="0.6.0"),
     "actorkit.sharding.singletons": _moved_to(
         "actorkit._compat.singletons", "SINGLETON_ID", advice='use the id "singleton"'
     ),

@@ -29,6 +29,12 @@ UNREADABLE: Final = (LookupError, TypeError, ValueError)
 _COLLECTIONS: Final = (list, deque, bytearray, set, dict, defaultdict, OrderedDict, Counter, SimpleNamespace)
 _FACTORIES: Final[tuple[Any, ...]] = (list, set, dict, int, float, str)
 """Those of a ``defaultdict``. The index is stored."""
+_MOVED_TO: Final = {
+    "actorkit.readmodel.index": "actorkit.readmodel.reading.index",
+    "actorkit.readmodel.pages": "actorkit.readmodel.reading.pages",
+}
+"""The stored names of modules that have moved. Other classes are named ``Entry`` and ``Page`` too."""
+_STORED_AS: Final = {present: stored for stored, present in _MOVED_TO.items()}
 
 
 class Writer:
@@ -205,13 +211,13 @@ def _added_fields(cls: Any, stored: dict[str, Any]) -> dict[str, Any]:
 
 def _name(cls: type[Any]) -> str:
     module = "pathlib" if cls.__module__.startswith("pathlib.") else cls.__module__
-    return f"{module}:{cls.__qualname__}"
+    return f"{_STORED_AS.get(module, module)}:{cls.__qualname__}"
 
 
 def _class(name: str, base: Any) -> Any:
     """Finds a class that is loaded. One that has moved to another module is found if its name is unique."""
     module, _, qualified = name.partition(":")
-    found: Any = sys.modules.get(module)
+    found: Any = sys.modules.get(_MOVED_TO.get(module, module))
     for part in qualified.split("."):
         found = getattr(found, "__dict__", {}).get(part)
     if not isinstance(found, type):

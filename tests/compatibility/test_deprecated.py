@@ -281,6 +281,14 @@ DEPRECATED_NAMES = {
     "actorkit.testing.given": "Outcome",
     **{module: " ".join(names) for module, names in OLD_MODULES.items() if not isinstance(names, RemovedName)},
 }
+DEPRECATED_LATER = {
+    "actorkit.workflow.history": "0.3.0",
+    "actorkit.persistence.stream_starts": "0.6.0",
+    "actorkit.projection.health": "0.6.0",
+    "actorkit.readmodel.index": "0.6.0",
+    "actorkit.readmodel.live_pages": "0.6.0",
+    "actorkit.readmodel.pages": "0.6.0",
+}
 REMOVED_NAMES = {
     "actorkit.actor": "Turn current_turn Deadlines Expirable",
     "actorkit.cluster": "DowningLease JournalDowningLease MESSAGES Messenger Sender",
@@ -306,7 +314,7 @@ REMOVED_MEMBERS = {
 
 @pytest.mark.parametrize("module", DEPRECATED_NAMES)
 def test_a_deprecated_name_warns_at_the_import_and_names_the_version(module):
-    since = "0.3.0" if module == "actorkit.workflow.history" else "0.2.0"
+    since = DEPRECATED_LATER.get(module, "0.2.0")
     for name in DEPRECATED_NAMES[module].split():
         with pytest.warns(DeprecationWarning, match=rf"{module}\.{name} .* {since}") as caught:
             exec(compile(f"from {module} import {name}", "user.py", "exec"), {})

@@ -1,0 +1,79 @@
+"""Pickles and the runs of agents store a class with its module, so a public class that moves keeps its former path."""
+
+import importlib
+import os
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from actorkit.pydantic_ai import values
+from actorkit.readmodel import Entry, Found, Page
+from actorkit.workflow.function.variables import Memory
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(30), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+
+LIST_CLASSES = """
+import importlib, pickle, sys
+from tests.compatibility.inventory import PUBLIC_MODULES
+
+paths = {}
+for module in map(importlib.import_module, PUBLIC_MODULES):
+    for name in module.__all__:
+        cls = getattr(module, name)
+        if isinstance(cls, type):
+            paths[module.__name__, name] = pickle.dumps(cls)
+pickle.dump(paths, sys.stdout.buffer)
+"""
+
+REWRITE_VALUES = """
+import pickle, sys
+import actorkit.console.page, actorkit.projection, actorkit.sql.table  # each has a class named Page or Entry
+from actorkit.pydantic_ai.values import Reader, Writer
+from actorkit.workflow.function.variables import Memory
+
+read = Reader(Memory(None), {}).values(pickle.load(sys.stdin.buffer))
+pickle.dump((Writer(Memory(None), {}).values(read), read), sys.stdout.buffer)
+"""
+
+
+@pytest.fixture(scope="module")
+def in_previous_release(tmp_path_factory):
+    release = unpack_release(PREVIOUS_RELEASE, tmp_path_factory.mktemp("release"))
+
+    def run(program, given=None):
+        done = subprocess.run(
+            [sys.executable, "-c", program],
+            input=pickle.dumps(given),
+            cwd=release,
+            env={**os.environ, "PYTHONPATH": str(release)},
+            capture_output=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr.decode()
+        return pickle.loads(done.stdout)
+
+    return run
+
+
+def test_the_pickle_of_each_public_class_of_the_previous_release_loads(in_previous_release):
+    pickles = in_previous_release(LIST_CLASSES)
+    assert ("actorkit.readmodel", "Page") in pickles
+    for (module, name), pickled in pickles.items():
+        assert pickle.loads(pickled) is getattr(importlib.import_module(module), name)
+
+
+def test_both_releases_read_the_results_of_a_view_that_an_agent_has_stored(in_previous_release):
+    for namesakes in ("actorkit.console.page", "actorkit.sql.table"):
+        importlib.import_module(namesakes)
+    entries = {"a": Entry(5, 1)}
+    results = [entries["a"], Found(entries, False), Page(entries, "cursor")]
+
+    stored_there, pickled_there = in_previous_release(REWRITE_VALUES, values.Writer(Memory(None), {}).values(results))
+
+    read_here = values.Reader(Memory(None), {}).values(stored_there)
+    assert read_here == results
+    assert list(map(type, read_here)) == [Entry, Found, Page]
+    assert pickled_there == results
