@@ -75,6 +75,11 @@ def shutdown_max_s() -> float:
     return settings.workflows.stop_timeout_s + hand_off_s + settings.sharding.drain_timeout_s + EXIT_S
 
 
+def test_sharded_actors_and_their_hand_off_end_before_the_node_is_killed() -> None:
+    settings = SystemSettings()
+    assert settings.sharded.stop_all_timeout_s + settings.sharding.drain_timeout_s + EXIT_S <= shutdown_max_s()
+
+
 @pytest.mark.parametrize("name", DEPLOYMENTS)
 def test_a_rollout_stops_an_old_pod_only_when_a_new_one_is_ready(name: str) -> None:
     strategy = DEPLOYMENTS[name]["strategy"]
