@@ -4,6 +4,7 @@ import sys
 import typing
 from collections import deque
 from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
@@ -115,9 +116,12 @@ PLACES = {
     "sequence": (Sequence[int], list),
     "mapping": (Mapping[str, Set[int]], lambda bulk: {"a": set(bulk)}),
     "new type": (Numbers, list),
-    "annotated": (Annotated[list[int], Meta(min_length=20), []] | None, list),
+    "annotated": (Annotated[list[int], Meta(min_length=20)] | None, list),
+    "unhashable metadata": (Annotated[list[int], Meta(min_length=20), []], list),
 }
 """A declared type, and the function that puts a list of numbers into a value of that type."""
+with suppress(TypeError):  # Early releases of Python 3.11 and 3.12 hash the members of a union.
+    PLACES["unhashable metadata in a union"] = (Annotated[list[int], Meta(min_length=20), []] | None, list)
 if sys.version_info >= (3, 12):
     Several = typing.TypeAliasType("Several", frozenset[T] | None, type_params=(T,))
     PLACES["alias"] = (Several[int], frozenset)

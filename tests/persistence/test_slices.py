@@ -197,6 +197,7 @@ def test_a_map_beside_a_model_is_kept(other, value):
     assert_same_as_in_one_piece(holding(Model | other, Model(numbers=range(20))))
 
 
+@pytest.mark.skipif("unhashable metadata in a union" not in PLACES, reason="platform: typing refuses such a union")
 def test_a_union_may_have_metadata_without_a_hash():
     declared = Annotated[list[int], []] | None
     assert storable(declared) is declared

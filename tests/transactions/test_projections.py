@@ -252,8 +252,8 @@ async def test_a_damaged_description_stalls_it_before_the_transaction(scribe, jo
 
 OLD = """
 import asyncio, sys
-from actorkit.projection.database.engine import engine_of
-from actorkit.projection.database.progress import Progress
+from actorkit.projection.engine import engine_of
+from actorkit.projection.progress import Progress
 
 async def main():
     engine = engine_of(sys.argv[1])
