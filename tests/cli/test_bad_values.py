@@ -327,6 +327,7 @@ def test_a_token_in_place_of_its_file_is_not_quoted(run):
 
 
 @pytest.mark.thorough
+@pytest.mark.locked_versions  # Only their environment has DuckDB, for the analytics.
 def test_the_demo_takes_what_its_own_reader_took(run):
     Path("large.toml").write_text(f"# {'x' * 100_000}\nshards = 7\n")
     assert "shards = 7" in CliRunner().invoke(main, [*DEMO, "--config", "large.toml", "--check"]).output
