@@ -604,6 +604,27 @@ class ActorSystem:
     atomically = ATOMICALLY_METHOD
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""
 
+    @overload
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T: ...
+    @overload
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None: ...
+    @overload
     async def transact(
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
@@ -612,7 +633,16 @@ class ActorSystem:
         idempotency_key: str | None = None,
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
-    ) -> T:
+    ) -> T: ...
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None:
         """Run `function(tx, *args)` as one transaction, which reads entities and then changes them.
 
         ::

@@ -196,6 +196,27 @@ class Client:
         """
         return self(atomically(*calls, **options))
 
+    @overload
+    def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T: ...
+    @overload
+    def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None: ...
+    @overload
     def transact(
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
@@ -204,7 +225,16 @@ class Client:
         idempotency_key: str | None = None,
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
-    ) -> T:
+    ) -> T: ...
+    def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None:
         """Runs `function(tx, *args)` as one transaction, as `ActorSystem.transact` does, and returns its result.
 
         Args:

@@ -159,6 +159,27 @@ class SimulatedCluster:
 
     atomically = ATOMICALLY_METHOD
 
+    @overload
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T: ...
+    @overload
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None: ...
+    @overload
     async def transact(
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
@@ -167,7 +188,16 @@ class SimulatedCluster:
         idempotency_key: str | None = None,
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
-    ) -> T:
+    ) -> T: ...
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        /,
+        *args: *Ts,
+        idempotency_key: str | None = None,
+        anchor: PersistentActor[Any, Any] | None = None,
+        deadline_s: float | None = None,
+    ) -> T | None:
         """Runs `ActorSystem.transact` on the nodes in turn, and records its reads and calls for `check`.
 
         Args:
