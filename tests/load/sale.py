@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from actorkit import Event, PersistentActor, State, SystemSettings, applies, atomically, command, published
+from actorkit import Event, PersistentActor, State, SystemSettings, applies, atomically, command, program, published
 from actorkit.cluster import ClusterSettings
 from actorkit.errors import CallError, Overloaded
 from actorkit.persistence.settings import PersistenceSettings
@@ -23,6 +23,7 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu, stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 from actorkit.testing.simulation.trace import WorldTrace
+from tests.support.entity_classes import module_of
 
 # Virtual CPU time. A refused request costs the first two.
 PARSE_S = 0.0010
@@ -128,6 +129,11 @@ def settings_of(cls, lease_s=3.0):
         sharding=ShardingSettings(handoffs_max=8),  # A quarter of the default, for a quarter of the shards.
     )
     return NodeSettings(entities=[cls], shards=64, system=system, cpu=CPU, restart_s=(3000, 3000))
+
+
+def _without_examples(entity_classes, base):
+    classes = entity_classes(base)
+    return [cls for cls in classes if not module_of(cls).startswith(("examples.", "bench."))]
 
 
 def _charged(method, seconds):
@@ -246,6 +252,8 @@ class Sale:
             (StoreConnection, "append", append_as_on_postgresql),
             (Router, "_send", _charged(Router._send, MESSAGE_S)),
             (Incoming, "_take", _charged(Incoming._take, MESSAGE_S)),
+            # Each further entity type changes the run, and the suite's other files import those of the examples.
+            (program, "entity_classes", partial(_without_examples, program.entity_classes)),
             # The trace would only cost real time.
             (WorldTrace, "note", lambda self, line: None),
             (SimulatedStore, "_noted", lambda self, request, batch, results: results),
