@@ -32,7 +32,7 @@ SIMILAR: Final = 2.0
 CALM_S: Final = 2.0
 """Those queues stay overloaded for this long after a refusal."""
 _GROWN: Final = 1.2
-_FALL_PER_S: Final = 0.18
+_FALL_PER_S: Final = 0.12
 _RISE_PER_S: Final = 0.12
 _REFUSING_S: Final = 0.5
 """The patience shrinks for this long after a refusal."""
@@ -55,8 +55,8 @@ class _Waiting(NamedTuple, Generic[T]):
     ahead: int
     """The length of the lane when the item arrived."""
     lane: _Lane[T]
-    is_guest: bool
-    """True if the item is in this lane only to stay behind another of its channel."""
+    own_lane: _Lane[T]
+    """This differs from ``lane`` if the item is a *guest* there, to stay behind another of its channel."""
 
 
 class _Lane(Generic[T]):
@@ -77,8 +77,10 @@ class _Lane(Generic[T]):
 
     def is_oldest_late(self, now_s: float, room: float) -> bool:
         oldest = self.heap[0]
-        share = min(self.patience + oldest.extra_share, HOPELESS_SHARE)
-        is_passing = self.patience == PATIENT_SHARE and self.length <= _GROWN * oldest.ahead
+        # A busy channel never leaves a lane, so its items must not escape the overload of their own.
+        patience = min(self.patience, oldest.own_lane.patience)
+        share = min(patience + oldest.extra_share, HOPELESS_SHARE)
+        is_passing = patience == PATIENT_SHARE and self.length <= _GROWN * oldest.ahead
         if is_passing or self.length - oldest.weight < room:
             share = HOPELESS_SHARE
         return now_s - oldest.begun_s > share * oldest.within_s
@@ -167,7 +169,7 @@ class Backlog(Generic[T]):
             place_s = max(begun_s, self._last[channel].place_s)
         self._number += 1
         times = begun_s, within_s, extra_share
-        waiting = _Waiting(place_s, self._number, item, channel, *times, weight, lane.length, lane, lane is not own)
+        waiting = _Waiting(place_s, self._number, item, channel, *times, weight, lane.length, lane, own)
         self._last[channel] = waiting
         self._length += weight
         lane.length += weight
@@ -213,7 +215,7 @@ class Backlog(Generic[T]):
             self._room = quota
 
     def _refuse_oldest(self, lane: _Lane[T], now_s: float) -> None:
-        is_guest = lane.heap[0].is_guest
+        is_guest = lane.heap[0].own_lane is not lane
         if self._refuse(self._take_oldest(lane), lane.gate) and not is_guest:
             lane.refused_s = now_s
 

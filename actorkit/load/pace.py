@@ -12,6 +12,9 @@ Slots may also be long because of other work, such as an application's blocking 
 them, and would only keep calls waiting. A *probe* tells the two apart, as in BBR (Cardwell et al., 2016): the node
 starts almost nothing until its slots stop getting shorter. What is left is other work, and new work gets as much time
 as that takes. If slots still last 100 ms, for example, the target becomes 200 ms.
+
+Calls that have started may still wait at their entities, for example behind a transaction. Their time is no other work,
+although it goes on during a probe. Otherwise the quota would grow, and the whole backlog would move to those entities.
 """
 
 from __future__ import annotations
@@ -61,15 +64,19 @@ class Pace:
     def _target_s(self) -> float:
         return max(_TARGET_S, 2 * self.other_work_s)
 
-    def slot_ended(self, lasted_s: float, *, was_used_up: bool) -> None:
-        """Set the next quota. ``was_used_up`` says that work waits because of the last one."""
+    def slot_ended(self, lasted_s: float, *, was_used_up: bool, queued_s: float) -> None:
+        """Set the next quota. ``was_used_up`` says that work waits because of the last one.
+
+        ``queued_s`` is the part of the slot that went to new calls which had waited at their entities.
+        """
         lasted_s = max(lasted_s, SLOT_MIN_S)
+        rest_s = max(lasted_s - queued_s, SLOT_MIN_S)
         if self._probe is not None:
-            self._continue_probe(self._probe, lasted_s)
+            self._continue_probe(self._probe, lasted_s, rest_s)
             return
         self._next_probe_in_s -= lasted_s
-        if lasted_s < self.other_work_s:
-            self.other_work_s = max(self.other_work_s * 0.5 ** (lasted_s / _HALF_LIFE_S), lasted_s)
+        if rest_s < self.other_work_s:
+            self.other_work_s = max(self.other_work_s * 0.5 ** (lasted_s / _HALF_LIFE_S), rest_s)
         if self._needs_probe(lasted_s):
             self._probe = _Probe(self.quota, longest_s=lasted_s)
             self.quota = _QUOTA_MIN
@@ -83,12 +90,12 @@ class Pace:
             return True
         return self._target_s > _TARGET_S and self._next_probe_in_s <= 0
 
-    def _continue_probe(self, probe: _Probe, lasted_s: float) -> None:
+    def _continue_probe(self, probe: _Probe, lasted_s: float, rest_s: float) -> None:
         probe.longest_s = max(probe.longest_s, lasted_s)
         probe.lasted_s += lasted_s
-        is_shorter = lasted_s < _SHORTER * probe.shortest_s
-        probe.shortest_s = min(probe.shortest_s, lasted_s)
-        if lasted_s <= _TARGET_S:
+        is_shorter = rest_s < _SHORTER * probe.shortest_s
+        probe.shortest_s = min(probe.shortest_s, rest_s)
+        if rest_s <= _TARGET_S:
             self.other_work_s = 0.0
         elif is_shorter or probe.lasted_s < _PROBE_MIN_S:
             return

@@ -102,6 +102,8 @@ class LoadShedder(Generic[C]):
         self._context = Context()
         self._ticked_s = 0.0
         self._has_had_work = False
+        self._queued_s = 0.0
+        """The time in this slot in which entities have handled new calls from their queues."""
         self._busy_until_s = 0.0
         self._caught_up_s = -inf
         """The last time at which a request had not waited in its socket."""
@@ -172,6 +174,10 @@ class LoadShedder(Generic[C]):
         self.waiting_calls += 1
         self._backlog.add(call, channel, begun_s=call.begun_s, within_s=within_s, extra_share=extra_share, gate=gate)
         return True
+
+    def note_queued_work(self, lasted_s: float) -> None:
+        """Count time in which an entity has handled new calls from its queue."""
+        self._queued_s += lasted_s
 
     def _closed_gate(self, call: C, within_s: float) -> CommitLimit | None:
         """Return the limit of the call's database, if the call must wait for room there."""
@@ -347,12 +353,13 @@ class LoadShedder(Generic[C]):
             self._pace = None
             self._watch()
             return
-        self._pace.slot_ended(lasted_s, was_used_up=self._backlog.lacks_quota)
+        self._pace.slot_ended(lasted_s, was_used_up=self._backlog.lacks_quota, queued_s=self._queued_s)
         self._begin_slot(self._pace)
 
     def _begin_slot(self, pace: Pace) -> None:
         # The timer comes first, because a handler may raise `SystemExit`, and the process may survive that.
         self._call_later(SLOT_MIN_S, self._end_slot)
+        self._queued_s = 0.0
         rooms = self._rooms()
         # A commit takes several turns, so on a blocked loop its time says nothing about the journal.
         if pace.other_work_s >= _LONG_TURN_S:

@@ -1,10 +1,11 @@
-"""The backlog of a busy node, and the estimate of a call's wait, under generated inputs."""
+"""The backlog and the quota of a busy node, and the estimate of a call's wait."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.load.backlog import Backlog
+from actorkit.load.pace import Pace
 from actorkit.load.transit import Transit
 
 pytestmark = pytest.mark.thorough
@@ -106,6 +107,30 @@ def test_the_patience_shrinks_while_items_are_refused_and_grows_back():
         assert refused_after_s[0] == pytest.approx(3, abs=0.15)
         assert refused_after_s[-1] == pytest.approx(0.2, abs=0.15)
         offer(0, 6)
+
+
+def test_a_channel_that_once_waited_at_a_gate_does_not_escape_the_short_patience():
+    refused = []
+    backlog = Backlog(start=lambda _: True, refuse=lambda item, _: refused.append(item) or True)
+    for tenths in range(120):
+        for _ in range(6):
+            backlog.add("other", None, begun_s=tenths / 10, within_s=5)
+        backlog.begin_slot((tenths + 1) / 10, 2)
+    backlog.add("first", "channel", begun_s=12, within_s=5, gate="database")
+    backlog.add("second", "channel", begun_s=12, within_s=5)
+    backlog.add("third", "channel", begun_s=12, within_s=5)
+    backlog.begin_slot(12.5, 3, {"database": 1})
+    assert "first" not in refused
+    assert refused[-2:] == ["second", "third"]
+
+
+@pytest.mark.parametrize(("queued_s", "other_work_s"), [(0.0, 0.2), (0.19, 0.0)])
+def test_calls_that_have_waited_at_their_entities_are_no_other_work(queued_s, other_work_s):
+    pace = Pace(16)
+    for _ in range(6):
+        pace.slot_ended(0.2, was_used_up=True, queued_s=queued_s)
+    assert pace.other_work_s == other_work_s
+    assert (pace.quota == 1) == (other_work_s == 0)
 
 
 @given(

@@ -60,14 +60,14 @@ def test_overload_is_refused_early_and_ends_with_the_load(call, times):
     async def story(world):
         (node,) = world.nodes
         before = node.system.node
-        overload = asyncio.ensure_future(offer(world, node, call, rate=times * PEAK, seconds=16))
-        await asyncio.sleep(16)
+        overload = asyncio.ensure_future(offer(world, node, call, rate=times * PEAK, seconds=18))
+        await asyncio.sleep(18)
         calm = await offer(world, node, call, rate=PEAK / 2, seconds=3)
         assert node.system.node == before, "the node has missed its heartbeats"
         return await overload, calm
 
     overload, calm = run(story)
-    late = [each for each in overload if each.due_s >= 11]
+    late = [each for each in overload if each.due_s >= 13]
     assert set(names(late)) == {"answered", "Overloaded"}
     assert names(late)["answered"] >= 0.8 * PEAK * 5
     assert max(each.took_s for each in late) < 1
@@ -86,13 +86,13 @@ def test_an_overload_of_batches_is_refused_in_whole_batches_before_their_calls_b
 
     async def story(world):
         (node,) = world.nodes
-        outcomes = await offer(world, node, serve_a_batch, rate=10 * PEAK / size, seconds=12)
+        outcomes = await offer(world, node, serve_a_batch, rate=10 * PEAK / size, seconds=14)
         return outcomes, node.system.region.shedder
 
     outcomes, shedder = run(story)
     assert shedder.refused_calls == 0
     assert shedder.refused_requests == size * names(outcomes)["Overloaded"]
-    late = [each for each in outcomes if each.due_s >= 7]
+    late = [each for each in outcomes if each.due_s >= 9]
     assert size * names(late)["answered"] >= 0.8 * PEAK * 5
     assert max(each.took_s for each in late) < 1
 

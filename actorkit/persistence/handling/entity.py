@@ -200,6 +200,8 @@ class Entity:
             call_began_s = now_s
             now_s = loop.time()
             if now_s > began_s + SLICE_S:
+                if call.is_new_work:
+                    self.services.note_queued_work(now_s - began_s)
                 self.end_slice(now_s - call_began_s)
                 return
         loop.call_soon(self.handle_waiting)

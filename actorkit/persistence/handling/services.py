@@ -129,6 +129,8 @@ class EntityServices:
     """Runs a coroutine as a background task with the given name. A crash of the task is fatal to the node."""
     fatal: Callable[[JournalFailed], None]
     """Stops the node after a failure that it cannot recover from."""
+    note_queued_work: Callable[[float], None]
+    """Tells the load shedder how long an entity has handled new calls from its queue."""
     has_backlog: Callable[[], bool] = bool
     """Returns whether the node's queue holds work beside that of one sender to one entity."""
     system: Any = None
