@@ -636,7 +636,7 @@ class ActorSystem:
     ) -> T: ...
     async def transact(
         self,
-        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
         *args: *Ts,
         idempotency_key: str | None = None,

@@ -228,7 +228,7 @@ class Client:
     ) -> T: ...
     def transact(
         self,
-        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
         *args: *Ts,
         idempotency_key: str | None = None,
@@ -245,14 +245,16 @@ class Client:
             deadline_s: Seconds for all runs together.
         """
 
-        async def transact() -> T:
+        async def transact() -> T | None:
             system = self._target.system
             reference: object = anchor
             if isinstance(reference, EntityReference):
                 pid, _ = reference.__referent__()
                 self._target.register(pid)
+            # The overloads above have checked the function, and no single one fits all of its forms.
+            checked: Callable[[Transaction, *Ts], Awaitable[Any]] = function
             return await system.transact(
-                function, *args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
+                checked, *args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
             )
 
         return self(transact())

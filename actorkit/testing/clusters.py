@@ -191,7 +191,7 @@ class SimulatedCluster:
     ) -> T: ...
     async def transact(
         self,
-        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
+        function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
         *args: *Ts,
         idempotency_key: str | None = None,
