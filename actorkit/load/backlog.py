@@ -70,10 +70,12 @@ class _Lane(Generic[T]):
         """The number of the last start, which decides the lanes' order in the next slot."""
 
     def adapt_patience(self, from_s: float, now_s: float) -> None:
-        if from_s < self.refused_s + _REFUSING_S:
-            self.patience = max(self.patience - _FALL_PER_S * (now_s - from_s), OVERLOADED_SHARE)
-        else:
-            self.patience = min(self.patience + _RISE_PER_S * (now_s - from_s), PATIENT_SHARE)
+        # An idle node has no slots, so the period may last far beyond the refusals.
+        calm_from_s = min(self.refused_s + _REFUSING_S, now_s)
+        if from_s < calm_from_s:
+            self.patience = max(self.patience - _FALL_PER_S * (calm_from_s - from_s), OVERLOADED_SHARE)
+            from_s = calm_from_s
+        self.patience = min(self.patience + _RISE_PER_S * (now_s - from_s), PATIENT_SHARE)
 
     def is_oldest_late(self, now_s: float, room: float) -> bool:
         oldest = self.heap[0]

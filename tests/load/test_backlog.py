@@ -109,6 +109,20 @@ def test_the_patience_shrinks_while_items_are_refused_and_grows_back():
         offer(0, 6)
 
 
+def test_the_patience_grows_back_while_a_node_is_idle_after_its_last_refusal():
+    refused = []
+    backlog = Backlog(start=lambda _: True, refuse=lambda item, _: refused.append(item) or True)
+    backlog.add("late", None, begun_s=0, within_s=5)
+    backlog.begin_slot(5, 1)
+    backlog.begin_slot(5.4, 1)
+    for number in range(20):
+        backlog.add(number, None, begun_s=60, within_s=5)
+    for tenths in range(20):
+        backlog.begin_slot(60 + tenths / 10, 1)
+    assert refused == ["late"]
+    assert not backlog
+
+
 def test_a_channel_that_once_waited_at_a_gate_does_not_escape_the_short_patience():
     refused = []
     backlog = Backlog(start=lambda _: True, refuse=lambda item, _: refused.append(item) or True)
