@@ -21,7 +21,8 @@ FAULT_S: Final = 4.0
 """Longer than a lease, and than the hold of a transaction."""
 RETURNS_WITHIN_S: Final = 20.0
 OVERLOAD_S: Final = 20.0
-OVERLOAD_PASSES_WITHIN_S: Final = 3.0
+OVERLOAD_PASSES_WITHIN_S: Final = 3.0 / (1 - LOAD)
+"""A node refuses nothing until it has 3 s of work, and only its spare capacity shortens that queue."""
 CI_SEED: Final = 1
 FURTHER_SEEDS: Final = (2, 3, 4)
 KINDS: Final = sorted(CATALOGUE, key=lambda kind: kind != "crash")
