@@ -16,6 +16,7 @@ import msgspec
 
 import actorkit
 from actorkit import ActorSystem
+from actorkit.persistence.recovering.snapshots import SnapshotBody
 from bench.measure import interleaved, result, scratch
 from bench.pools import Pool, PoolState, Reserved
 
@@ -77,10 +78,8 @@ async def _floor(journal: Path) -> float:
 
 
 def _state_of(payload: bytes) -> bytes:
-    """The encoded state within a stored snapshot: behind the checksum, the last member."""
-    _, _, _, state = msgspec.msgpack.decode(payload[16:])
-    assert isinstance(state, bytes)
-    return state
+    """The encoded state within a stored snapshot, whose first 16 bytes are a checksum."""
+    return msgspec.msgpack.decode(payload[16:], type=SnapshotBody).state
 
 
 def run() -> list[dict[str, Any]]:
