@@ -2,7 +2,7 @@
 
 A handler that runs ``self.state.count += 1`` seems to work, until a recovery loses the change. So a *watched* call
 records what the state's objects hold, and compares that before each event and at its end. This costs about as much as a
-command does, so a node spends at most 2 % of its time on it. On a quiet node that covers every call.
+command does, so a node spends up to an estimated 2 % of its time on it. On a quiet node that covers every call.
 
 For example, a call on a small state takes 80 µs to watch. Up to 250 calls a second are then all watched, and so are
 2,500 in a row. Beyond that, each method *rests* after a watched call, until the node has saved up time again. So a busy
