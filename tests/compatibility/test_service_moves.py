@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.name != "posix", reason="p
 NAMES = ["n1", "n2"]
 
 
-@pytest.mark.cpu_max_s(30)
+@pytest.mark.old_release
 async def test_moves_and_their_keys_survive_a_deploy_from_0_5_0_and_a_rollback(tmp_path):
     released = unpack_release("0.5.0", tmp_path / "0.5.0")
     async with processes(tmp_path, NAMES, journal=f"sqlite:///{tmp_path}/journal.db") as nodes:

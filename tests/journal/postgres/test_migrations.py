@@ -19,6 +19,7 @@ REVISION_DIGESTS = [
     "f18dc2719956",
     "b8c650562b3e",
     "f06a3d43d7f6",
+    "c9de89c4a30c",
 ]
 
 
