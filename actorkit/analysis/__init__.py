@@ -14,6 +14,7 @@ Whether a faster path is safe:
 
 - ``instrumenting``: compiles the form of an ``@applies`` method that reports its changes to an undo log.
 - ``purity``: code that may change a state where no undo log sees it. ``state_code``: the same for a whole type.
+- ``plain_changes``: handlers that plainly change the state, and so must be watched in every call.
 - ``ordering``, ``set_order``: code that may see the order of a dict, or of a set.
 - ``hidden_values``: values that an undo cannot restore.
 

@@ -22,7 +22,7 @@ from actorkit.serialization.models import all_parts
 from actorkit.serialization.plain import caches_of
 
 _OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")
-_CHANGING: Final = frozenset(
+CHANGING: Final = frozenset(
     {
         *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
         *("extendleft", "force_setattr", "heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insert"),
@@ -182,13 +182,13 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
         match node:
             case ast.AugAssign() if type(node.op) is ast.Mult or not _is_number(node.value, numbers):
                 changed: list[ast.expr] = [node.target]
-            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in _CHANGING:
+            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in CHANGING:
                 changed = [node.value]
             case ast.Subscript() if type(node.ctx) is not ast.Load or _may_add_key(node.value, state):
                 changed = [node.value]
-            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in _CHANGING:
+            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in CHANGING:
                 changed = node.args[:1]
-            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in _CHANGING and receiver in outer:
+            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in CHANGING and receiver in outer:
                 changed = node.args[:1]
             case ast.Call() if _callee(node.func) == "getattr":
                 return True

@@ -62,6 +62,7 @@ class Trial:
     def read_view(self, system: ActorSystem, key: str) -> None:
         with self.recording_errors():
             self.seen["identity"] = repr(self.cls.summary.identity)
+            self.seen["is_always_watched"] = any(self.cls.entity_type.code.plain_changes.values())
             self.seen["uncovered"] = self.cls.summary.code.uncovered
             entries = system.view(self.cls.summary).items()
             self.seen[key] = [entry.value for entry in entries.values()]

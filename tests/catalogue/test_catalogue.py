@@ -97,6 +97,7 @@ def test_a_correct_program_runs_unharmed_and_its_edit_is_seen(program: Program, 
     first, restarted, edited, fresh = (reports[stage]["programs"][program.name] for stage in STAGES)
 
     assert complaints_about(program, reports) == []
+    assert not first["is_always_watched"]
     assert first["view"] == [first["query"]]
     assert "cannot be" not in first["uncovered"], "actorkit has failed to inspect a value"
 

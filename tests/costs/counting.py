@@ -11,13 +11,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
-from unittest.mock import patch
 
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import WRITES
-from actorkit.persistence.checks import direct_changes
 from actorkit.testing import ActorSystems
 from tests.costs.scenarios import Scenario
+from tests.support.watching import no_time_to_watch
 
 _NOT_COUNTED = ("asyncio.", "_weakrefset.", "actorkit.testing.", "actorkit.journal.memory.", "tests.costs.counting.")
 """asyncio and its set of tasks move from Python to C between versions. The rest replaces the loop and the disk."""
@@ -132,6 +131,6 @@ def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
         }
 
     # The costs matter on a busy node, which has no time to watch calls for direct changes. On virtual time it has.
-    with patch.multiple(direct_changes, _SAVED_MAX_S=1e-6, _SHARE=1e-12):
+    with no_time_to_watch():
         costs = systems.run(perform())
     return {kind: {name: count / scenario.counted for name, count in each.items()} for kind, each in costs.items()}

@@ -2,16 +2,15 @@
 
 import asyncio
 import gc
-from unittest.mock import patch
 
 import pytest
 
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.calls import Call
-from actorkit.persistence.checks import direct_changes
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, stored_bytes
+from tests.support.watching import no_time_to_watch
 from tests.transactions.bank import TooLittle, Wallet
 
 pytestmark = pytest.mark.thorough
@@ -81,7 +80,7 @@ def calls_of_a_read(notes):
 
     systems = ActorSystems()
     # As in ``counting.measure``: a busy node has no time to watch calls for direct changes.
-    with patch.multiple(direct_changes, _SAVED_MAX_S=1e-6, _SHARE=1e-12):
+    with no_time_to_watch():
         return systems.run(measure(systems))
 
 

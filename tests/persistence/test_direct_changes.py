@@ -5,7 +5,7 @@ import warnings
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
@@ -28,6 +28,7 @@ from actorkit.serialization.plain import Walk
 from actorkit.testing import ActorSystems, given
 from tests.persistence.kit import ScriptedJournal, outcome
 from tests.support.waiting import until
+from tests.support.watching import no_time_to_watch, watching_takes
 
 
 class Stocked(Event, name="tests.direct-stocked"):
@@ -69,6 +70,10 @@ class Store(PersistentActor[Stock, Stocked], name="tests.direct-store"):
         if mistake == "reject":
             raise Rejected("no")
 
+    @command
+    def touch(self) -> None:
+        self.emit(Stocked(0))
+
     @query
     def left(self, key: int, takes: bool = False) -> int:
         if takes:
@@ -90,10 +95,16 @@ class Store(PersistentActor[Stock, Stocked], name="tests.direct-store"):
 
 
 @pytest.fixture
-def busy(monkeypatch):
-    """Leave a node no time for watching."""
-    monkeypatch.setattr(direct_changes, "_SAVED_MAX_S", 1e-6)
-    monkeypatch.setattr(direct_changes, "_SHARE", 1e-12)
+def busy():
+    with no_time_to_watch():
+        yield
+
+
+@pytest.fixture
+def watches():
+    """Count the watched calls, and charge 100 µs for each."""
+    with watching_takes(100e-6), patch.object(direct_changes, "Watch", wraps=direct_changes.Watch) as watch:
+        yield watch
 
 
 @pytest.mark.verifies("P7")
@@ -119,34 +130,66 @@ async def test_a_query_that_changes_one_item_fails(nodes, size):
     assert await store.left(size // 2) == 1
 
 
-async def test_a_node_with_many_commands_in_flight_keeps_its_saved_time(nodes, monkeypatch):
+@pytest.mark.parametrize("method", ["touch", "total"])
+@pytest.mark.parametrize("callers", [4, 40])
+async def test_competing_calls_are_sampled_from_the_first_second(nodes, watches, method, callers):
+    system = await nodes.start()
+    stores = [system.get(Store, str(number)) for number in range(callers)]
+    await asyncio.gather(*(store.stock(1) for store in stores))
+    await asyncio.sleep(20)
+    watches.reset_mock()
+    for _ in range(600 // callers):
+        await asyncio.gather(*(getattr(store, method)() for store in stores))
+        await asyncio.sleep(callers / 600)
+    assert 50 < watches.call_count < 130
+
+
+async def test_a_node_that_is_idle_after_a_burst_watches_every_call(nodes, watches):
     system = await nodes.start()
     stores = [system.get(Store, str(number)) for number in range(100)]
     await asyncio.gather(*(store.stock(1) for store in stores))
-    watch = Mock(wraps=direct_changes.Watch)
-    monkeypatch.setattr(direct_changes, "Watch", watch)
-    began_s = asyncio.get_running_loop().time()
-    for _ in range(3):
-        await asyncio.gather(*(store.stock(1) for store in stores))
-    assert watch.call_count <= 2 + 5 * (asyncio.get_running_loop().time() - began_s)
-
-    await stores[0].stock(1)
-    await until(lambda: not system.region.services.checks.resting)
-    for _ in range(50):
-        await stores[0].stock(1)
-    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
-        await stores[0].stock(1, "after")
+    await asyncio.gather(*(store.left(0) for store in stores))
+    assert system.region.services.checks.resting
+    await asyncio.sleep(0.6)
+    watches.reset_mock()
+    for _ in range(100):
+        await stores[0].left(0)
+        await stores[0].touch()
+    assert watches.call_count == 200
+    with pytest.raises(HandlerFailed, match=r"Store\.left changed"):
+        await stores[0].left(0, takes=True)
 
 
-async def test_a_node_that_is_idle_after_a_burst_watches_every_call(nodes):
+async def test_a_test_on_virtual_time_watches_every_call_of_a_burst(actor_system):
+    store = (await actor_system(Store)).get(Store, "a")
+    await store.stock(1)
+    await asyncio.gather(*(store.left(0) for _ in range(200)))
+    with pytest.raises(HandlerFailed, match=r"Store\.left changed"):
+        await store.left(0, takes=True)
+
+
+@pytest.mark.verifies("P7")
+async def test_the_plain_mistake_is_caught_among_64_callers(nodes, busy):
     system = await nodes.start()
-    stores = [system.get(Store, str(number)) for number in range(100)]
-    for _ in range(3):
-        await asyncio.gather(*(store.stock(1) for store in stores))
-    await asyncio.sleep(2)
-    await stores[0].stock(1)
-    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
-        await stores[0].stock(1, "after")
+    stores = [system.get(Store, str(number)) for number in range(64)]
+    await asyncio.gather(*(store.stock(1) for store in stores))
+    calls = [store.stock(1) for store in stores[1:]]
+    *others, mistaken = await asyncio.gather(*calls, stores[0].stock(1, "before"), return_exceptions=True)
+    assert others == [None] * 63
+    assert isinstance(mistaken, HandlerFailed)
+    assert await stores[0].total() == 1
+
+
+async def test_a_plain_mistake_on_a_state_that_is_too_large_to_check_warns_once(nodes):
+    store = (await nodes.start()).get(Store, "a")
+    with capture_logs() as lines:
+        for _ in range(3):
+            await store.stock(300)
+            await store.left(0)
+    [line] = lines
+    assert line["event"] == "entity.unchecked_change"
+    assert line["handler"] == "Store.stock"
+    assert line["code"] == "self.state.total"
 
 
 @pytest.mark.thorough
@@ -174,21 +217,22 @@ async def test_a_caught_handler_stays_watched_on_a_busy_node(nodes, busy):
 
 
 @pytest.mark.thorough
-def test_a_burst_is_sampled_and_every_later_call_is_watched():
+def test_one_caller_in_a_tight_loop_is_sampled_and_every_later_call_is_watched(watches):
     systems = ActorSystems()
 
     async def play():
         store = (await systems(Store)).get(Store, "a")
         await store.stock(1)
-        with patch.object(direct_changes, "Watch", wraps=direct_changes.Watch) as watches:
-            await asyncio.gather(*(store.left(0) for _ in range(5_000)))
-            assert 500 < watches.call_count < 2_500
-            await asyncio.sleep(1)
-            watches.reset_mock()
-            for _ in range(100):
-                await store.left(0)
-                await asyncio.sleep(0.01)
-            assert watches.call_count == 100
+        await asyncio.sleep(1)
+        for _ in range(5_000):
+            await store.left(0)
+        assert watches.call_count == pytest.approx(2_500, abs=5)
+        await asyncio.sleep(1)
+        watches.reset_mock()
+        for _ in range(100):
+            await store.left(0)
+            await asyncio.sleep(0.01)
+        assert watches.call_count == 100
         with pytest.raises(HandlerFailed, match=r"Store\.left changed"):
             await store.left(0, takes=True)
 

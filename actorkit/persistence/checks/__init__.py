@@ -2,4 +2,5 @@
 
 - ``known_schemas``, ``pending``: the checks at start against the stored events and the pending messages.
 - ``direct_changes``: catches handlers that change the state without an event. ``audit``: finds the rest later.
+- ``watch_time``: how much time ``direct_changes`` may take.
 """
