@@ -5,7 +5,7 @@ first, Ctrl-C would print a traceback in that time, and process 1 of a container
 """
 
 import gc
-import importlib
+import importlib.util
 import os
 import signal
 import sys
@@ -27,12 +27,24 @@ def _is_node() -> bool:
     return len(sys.argv) > 1 and sys.argv[1] in _NODES and sys.argv[1:3] != ["demo", "replay"]
 
 
+def _skip_the_public_api() -> None:
+    """Let modules of actorkit be imported without its ``__init__``, which takes most of the time of ``--help``.
+
+    The package cannot load its names lazily instead: programs use its nested modules after a bare ``import actorkit``.
+    """
+    spec = importlib.util.find_spec("actorkit")
+    if spec is not None:
+        sys.modules.setdefault("actorkit", importlib.util.module_from_spec(spec))
+
+
 def main() -> None:
     if _is_server() and not hasattr(os, "fork") and "--help" not in sys.argv:
         sys.exit(f"Error: actorkit {sys.argv[1]} needs a POSIX system, such as Linux. On Windows, run it in WSL.")
     former = {number: signal.signal(number, _exit_at_once) for number in (signal.SIGINT, signal.SIGTERM)}
     # Collections during the imports find nothing and take a tenth of the start.
     gc.disable()
+    if sys.argv[1:] in (["--help"], ["--version"]):
+        _skip_the_public_api()
     from actorkit.cli.main import main as commands
 
     # Import the chosen subcommand here too, and for a node the runtime.

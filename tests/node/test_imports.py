@@ -8,6 +8,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from actorkit._util.extras import EXTRAS, missing_package
 from actorkit.cli.main import COMMANDS, main
@@ -117,6 +118,17 @@ def test_declaring_an_entity_and_showing_the_help_load_no_runtime(tmp_path):
     assert loaded & (SLOW | RUNTIME) == set()
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("option", ["--help", "--version"])
+def test_the_command_describes_itself_without_loading_the_api(option):
+    command = [sys.executable, "-X", "importtime", "-m", "_actorkit_main", option]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    loaded = set(done.stderr.split())
+    assert "actorkit.cli.main" in loaded
+    assert loaded & {"actorkit.node", "asyncio"} == set()
+    assert done.stdout.split() == CliRunner().invoke(main, [option], prog_name="actorkit").output.split()
+
+
 @pytest.mark.slow
 def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
     loaded = modules_printed_by(RUN_A_NODE, tmp_path, "sqlite:///j.db", "127.0.0.1:0", "since the start")
@@ -146,6 +158,7 @@ def test_a_plain_node_on_postgresql_imports_only_what_it_needs(tmp_path, postgre
 def test_public_modules_are_attributes_after_a_bare_import(tmp_path):
     names = "problems.Problem journal.memory.MemoryJournal journal.sqlite.SqliteJournal journal.urls.journal_from_url"
     names += " journal.archive erasure.Vault operations.NodeMetrics client.Client"
+    names += " cluster.member.Member persistence.state.State serialization.sealed.Sealed"
     program = "; ".join(["import actorkit", *(f"actorkit.{name}" for name in names.split())])
     assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=False).returncode == 0
 
