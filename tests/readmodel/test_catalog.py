@@ -27,6 +27,21 @@ def test_the_document_of_a_newer_activation_counts() -> None:
     assert not catalog.begin(0, 6, 1)
 
 
+def test_the_catalog_is_reloading_until_each_shard_that_had_values_is_read_again() -> None:
+    catalog = Catalog(3, owned_since=lambda shard: 6)
+    for shard in range(3):
+        catalog.taken_over(shard, 5, generation=1)
+    for shard in (0, 1):
+        catalog.put(shard, *next(iter(ENTRY.items())))
+    assert not catalog.is_reloading
+    for shard in range(3):
+        catalog.taken_over(shard, 6, generation=2)
+    for shard in (0, 1):
+        assert catalog.is_reloading
+        catalog.begin(shard, 6, 1)
+    assert not catalog.is_reloading
+
+
 def test_a_position_says_nothing_of_views_that_its_writer_did_not_know() -> None:
     for views, values, position in ((7, ENTRY, 1), (8, {}, None)):
         catalog = Catalog(1, owned_since=lambda shard: 0, views=views)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
-from itertools import cycle, permutations
+from itertools import cycle, permutations, product
 from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
@@ -42,6 +42,37 @@ def test_pages_are_sorted_and_entries_without_a_value_come_last() -> None:
     assert all_ids(everything, "-score") == ["c", "d", "a", "b", "e"]
     assert everything.select(tags="python").page("-score", limit=1).entries == {"d": Entry(BLOG["d"], 1)}
     assert everything.page(limit=10**30).next is None
+
+
+@pytest.mark.parametrize(
+    ("conditions", "found"),
+    [
+        ({"tags": "python"}, "abd"),
+        ({"tags": one_of(["python", "sql"])}, "abd"),
+        ({"score": at_least(3)}, "acd"),
+        ({"ids": ["d", "unknown", "a", "a"]}, "ad"),
+        ({"tags": "python", "score": 3}, "ad"),
+        ({"tags": "python", "ids": ["a", "b", "c", "e"], "where": lambda post: post.likes > 1}, "b"),
+        ({"tags": "java"}, ""),
+    ],
+)
+def test_a_page_is_right_whether_or_not_all_candidates_fit(conditions: dict[str, Any], found: str) -> None:
+    query = Posts(BLOG).view.select(**conditions)
+    for limit, offset in product(range(1, 6), range(3)):
+        page = query.page(limit=limit, offset=offset)
+        assert "".join(page.entries) == found[offset : offset + limit]
+        rest = found[offset + limit :]
+        if rest:
+            assert "".join(query.page(cursor=page.next).entries) == rest
+        else:
+            assert page.next is None
+
+
+@pytest.mark.parametrize("limit", [1, 20])
+def test_a_predicate_that_raises_stop_iteration_fails_the_page(limit: int) -> None:
+    query = Posts(BLOG).view.select(tags="python", where=lambda post: next(iter(())))
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        query.page(limit=limit)
 
 
 def test_counts_and_sums_by_group() -> None:
