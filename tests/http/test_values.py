@@ -3,6 +3,7 @@
 import enum
 import json
 import math
+import sys
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import date, datetime
@@ -19,6 +20,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, PersistentActor, Rejected, by, by_each, by_range, command, published, query
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
+from actorkit.http.schemas import encode
 from tests.http.servers import ids, problem
 from tests.http.shop import Cart, Items, Put
 
@@ -176,6 +178,29 @@ async def test_a_float_that_json_lacks_is_an_error_and_never_null(system):
         assert (await http.post("/lab/1/squares", json={"of": 2})).json() == [None, 4]
         for name, body in {"squares": {"of": 1e200}, "ratio": {"of": 1e200}, "nan": {}}.items():
             assert problem(await http.post(f"/lab/1/{name}", json=body)) == (500, "answer-not-encodable")
+
+
+class Reading(BaseModel):
+    values: list[float]
+
+
+@pytest.mark.parametrize(
+    "neighbour",
+    [None, 2**70, 0xCB7FF8, datetime.fromisoformat("0001-01-01T00:00+05:00")],
+    ids=["nothing", "too large for MessagePack", "like NaN in MessagePack", "before the year 1 in UTC"],
+)
+def test_only_the_floats_that_json_lacks_are_refused_at_any_depth(neighbour):
+    def answers(number):
+        for value in (number, {"deep": [(number,)]}, {number}, Reading(values=[number])):
+            yield [None, neighbour, value]
+
+    for number in (0.0, 5e-324, sys.float_info.max, -sys.float_info.max):
+        for answer in answers(number):
+            assert repr(number) in repr(json.loads(encode(answer))[2])
+    for number in (math.nan, -math.nan, math.inf, -math.inf):
+        for answer in answers(number):
+            with pytest.raises(ValueError, match="float"):
+                encode(answer)
 
 
 async def test_a_rejection_names_the_floats_that_json_lacks(system):

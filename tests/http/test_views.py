@@ -12,7 +12,7 @@ import pytest
 from actorkit import ActorSystem, Presence, View, by, writes
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.ids import PersistenceId
-from actorkit.readmodel import before, one_of
+from actorkit.readmodel import Query, before, one_of
 from actorkit.write_tokens import token_of
 from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
 from tests.http.shop import Cart, Row, shop_api
@@ -63,6 +63,21 @@ async def test_a_page_has_conditions_an_order_and_a_cursor(http):
         "entries": [{"id": "b", "version": 1, "value": value | {"due": "2030-01-01T00:00:00Z"}}],
         "next": None,
     }
+
+
+async def test_a_page_is_marked_incomplete_if_the_view_completes_just_after_the_read(http, monkeypatch):
+    await fill(http)
+    read = Query.page_async
+
+    async def read_and_complete(*args, **kwargs):
+        page = await read(*args, **kwargs)
+        asyncio.get_running_loop().call_soon(monkeypatch.setattr, View, "incomplete", None)
+        return page
+
+    monkeypatch.setattr(View, "incomplete", "It is loading.")
+    monkeypatch.setattr(Query, "page_async", read_and_complete)
+    assert (await http.get("/cart/rows")).json()["incomplete"]
+    assert "incomplete" not in (await http.get("/cart/rows")).json()
 
 
 @pytest.mark.slow
