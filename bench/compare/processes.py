@@ -75,6 +75,10 @@ def family_cpu_s(pid: int) -> float:
     return total_s
 
 
+def server_cpu_s(server: PostgresServer) -> float:
+    return family_cpu_s(int((server.data / "postmaster.pid").read_text().split()[0]))
+
+
 def cpu_s_by_pid(pids: Iterable[int]) -> dict[int, float]:
     """The CPU time of each of these processes that still exists."""
     times_s = {}
@@ -104,24 +108,24 @@ class Postgres:
         directory.mkdir()
         self.port = reserved_port()
         os.environ["PGPORT"] = str(self.port)  # For the server, pg_isready and psql.
-        self._server = PostgresServer(directory)
-        self._server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
+        self.server = PostgresServer(directory)
+        self.server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
 
     def __enter__(self) -> Postgres:
-        self._server.start()
+        self.server.start()
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._server.stop()
+        self.server.stop()
 
     def new_database(self) -> str:
-        name = self._server.new_schema()
-        self._server.make_database(name)
+        name = self.server.new_schema()
+        self.server.make_database(name)
         return f"postgresql://postgres@127.0.0.1:{self.port}/{name}"
 
     def cpu_s(self) -> float:
         """The CPU time of all the server's processes so far, including those that have exited."""
-        return family_cpu_s(int((self._server.data / "postmaster.pid").read_text().split()[0]))
+        return server_cpu_s(self.server)
 
     def pids_outside(self, database: str) -> list[int]:
         """The server's processes that work for other databases."""
@@ -131,21 +135,21 @@ class Postgres:
 
     def checkpoints(self) -> int:
         """The number of checkpoints that the server has completed."""
-        return (self._server.directory / "log").read_bytes().count(b"checkpoint complete")
+        return (self.server.directory / "log").read_bytes().count(b"checkpoint complete")
 
     def run(self, database: str, *statements: str) -> list[str]:
         """Runs SQL, and returns the lines of its output."""
-        psql = [self._server.programs / "psql", "-XAtq", "-vON_ERROR_STOP=1", database]
+        psql = [self.server.programs / "psql", "-XAtq", "-vON_ERROR_STOP=1", database]
         return subprocess.check_output([*psql, *(f"-c{each}" for each in statements)], text=True).splitlines()
 
     def settle(self) -> None:
         """Does the background work that earlier loads have left, so that the next load does not pay for it."""
-        vacuum = [self._server.programs / "vacuumdb", "--all", "--analyze", "--quiet"]
-        subprocess.run([*vacuum, f"--maintenance-db={self._server.url}"], check=True)
-        self.run(self._server.url, "CHECKPOINT")
+        vacuum = [self.server.programs / "vacuumdb", "--all", "--analyze", "--quiet"]
+        subprocess.run([*vacuum, f"--maintenance-db={self.server.url}"], check=True)
+        self.run(self.server.url, "CHECKPOINT")
 
     def settings(self) -> dict[str, str]:
-        values = self.run(self._server.url, *(f"SHOW {name}" for name in POSTGRES_SETTINGS))
+        values = self.run(self.server.url, *(f"SHOW {name}" for name in POSTGRES_SETTINGS))
         return dict(zip(POSTGRES_SETTINGS, values, strict=True))
 
 

@@ -17,6 +17,7 @@ from bench.compare.page.jobs import jobs_section
 from bench.compare.page.method import machine_section, method_blocks
 from bench.compare.page.readme import with_figures
 from bench.compare.page.service import service_section
+from bench.compare.page.standby import standby_headline, standby_section
 from bench.compare.page.summary import summary_section
 from bench.compare.page.transfers import transfers_section
 from bench.report.section import section
@@ -43,6 +44,7 @@ REPEAT = """\
 ```sh
 make compare                                # installs the peers into build/compare, measures, and rewrites this page
 make compare COMPARE_ARGS=service           # measures the capacity service, and also rewrites the README's table
+make compare COMPARE_ARGS=standby           # measures the capacity service with a synchronous standby
 make compare COMPARE_ARGS="jobs pekko"      # measures only these again, and keeps the other results
 make compare COMPARE_ARGS=--quick           # a smoke run, written to build/compare/quick
 make compare COMPARE_ARGS=--render          # rewrites this page from the stored results
@@ -53,10 +55,17 @@ Pekko needs a JDK and Maven on the `PATH`. Everything else comes from PyPI and c
 [results.json](../bench/compare/results.json) has the figures of every round."""
 
 
+def _after_headline(results: Results) -> Iterator[str]:
+    if "distances" in results.get("standby", {}):
+        yield from standby_headline(results["standby"])
+
+
 def _blocks(results: Results, images: Path) -> Iterator[str]:
     yield INTRODUCTION
     if "distances" in results.get("service", {}):
-        yield from service_section(results["service"])
+        yield from service_section(results["service"], _after_headline(results))
+    if "distances" in results.get("standby", {}):
+        yield from standby_section(results["standby"])
     yield from summary_section(results)
     yield from group_section(
         results,
@@ -112,7 +121,7 @@ def write_page(results: Results, root: Path) -> Path:
         origin = "Measured on {date} with actorkit {release} at commit {commit}.".format(**report["machine"])
         pages[REPORT_PAGE] = iter([GENERATED, section(report["figures"], images, "../../docs/images").rstrip(), origin])
     if "distances" in results.get("service", {}):
-        pages[README] = iter([with_figures((ROOT / README).read_text(), results["service"])])
+        pages[README] = iter([with_figures((ROOT / README).read_text(), results["service"], _after_headline(results))])
     for name, blocks in pages.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("\n\n".join(blocks).rstrip() + "\n")

@@ -20,6 +20,7 @@ from bench.compare.page.cells import (
     table,
 )
 from bench.compare.page.service import cases
+from bench.compare.page.standby import standby_cases
 from bench.compare.peers import PEERS, Peer, baseline_of
 from bench.compare.service.sides import PURE_SIDES, SIDES
 
@@ -43,19 +44,23 @@ def _resumed_s(result: Result) -> list[float]:
     return [outage["resumed_s"] or math.inf for outage in result["outages"]]
 
 
-def _service_rows(result: Result) -> Iterator[list[str]]:
+def _service_rows(results: Results) -> Iterator[list[str]]:
+    result = results["service"]
+    by_title = dict(cases(result))
+    if "distances" in results.get("standby", {}):
+        by_title |= standby_cases(results["standby"])
     better = (
         "Needs no framework. Reads are never stale. Processes hold no state, so any number of them can start at once."
     )
     for peer in result["plan"]["sides"]:
         if SIDES[peer].candidates:
-            yield [SIDES[peer].title, ", ".join(_service_wins(result, peer)) or "nothing", better]
+            yield [SIDES[peer].title, ", ".join(_service_wins(by_title, peer)) or "nothing", better]
 
 
-def _service_wins(result: Result, peer: str) -> Iterator[str]:
+def _service_wins(by_title: dict[str, Result], peer: str) -> Iterator[str]:
     for name in PURE_SIDES:
         side = SIDES[name]
-        pairs = {title: service_pairs(case, name, peer) for title, case in cases(result)}
+        pairs = {title: service_pairs(case, name, peer) for title, case in by_title.items()}
         ratios = {title: ratio(median_pair(own)) for title, own in pairs.items() if own}
         won = [title for title, value in ratios.items() if value < 1]
         if won and peer in side.rivals:
@@ -84,7 +89,7 @@ def advantages_section(results: Results) -> Iterator[str]:
 
     rows = []
     if "distances" in results.get("service", {}):
-        rows += _service_rows(results["service"])
+        rows += _service_rows(results)
     yield table(
         ["", "in these measurements, against pure Python", "by design"],
         rows + [cells(peer) for peer in PEERS if peer.better],

@@ -18,6 +18,7 @@ from bench.compare.page.cells import (
     table,
 )
 from bench.compare.page.service import service_setups
+from bench.compare.page.standby import standby_setups
 from bench.compare.peers import PEERS, Peer
 from bench.compare.transfers import WAYS
 
@@ -135,6 +136,8 @@ def method_blocks(results: Results) -> Iterator[str]:
     yield METHOD
     if "distances" in results.get("service", {}):
         yield from service_setups(results["service"])
+    if "distances" in results.get("standby", {}):
+        yield from standby_setups(results["standby"])
     if rows := measured(results):
         yield from _setups(rows)
     if "cases" in results.get("transfers", {}):

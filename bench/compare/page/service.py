@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from statistics import median
 
 from bench.compare.figures import Result, number, service_pairs
@@ -11,6 +11,7 @@ from bench.compare.service.loads import LOADS, POOLS_PER_REGION
 from bench.compare.service.sides import BATCH, CONNECTIONS, SIDES
 
 DISTANCES = {"loopback": "database on loopback", "2ms": "database 2 ms away"}
+PEER_TITLES = {"sql": "one statement each", "grouped": "SQL with group commit"}
 
 INTRODUCTION = """\
 [The capacity service](../examples/capacity_service/README.md) sells units of pools over HTTP, and never oversells. It
@@ -100,13 +101,32 @@ def _middle(case: Result, side: str, name: str) -> float:
     return median(each[name] for each in case["sides"][side]["rounds"])
 
 
-def _cpu_us(case: Result, side: str, *names: str) -> str:
+def cpu_us(case: Result, side: str, *names: str) -> str:
     return " + ".join(f"{_middle(case, side, f'{name}_cpu_us'):,.0f}" for name in names)
+
+
+def whole_cpu_us(case: Result, side: str) -> int:
+    """The CPU time that the service and its database servers need for a request: the sum of the printed medians."""
+    names = {"service_cpu_us", "server_cpu_us", "standby_cpu_us"} & case["sides"][side]["rounds"][0].keys()
+    return sum(round(_middle(case, side, name)) for name in names)
+
+
+def cores_used(case: Result, side: str) -> float:
+    return whole_cpu_us(case, side) * _middle(case, side, "per_second") / 1e6
+
+
+def _whole_cpu(case: Result, work: str) -> str:
+    costs = (
+        f"{title} {whole_cpu_us(case, side):,} µs on {cores_used(case, side):.1f} cores"
+        for side, title in ({"one": "one node"} | PEER_TITLES).items()
+        if side in case["sides"]
+    )
+    return f"The whole CPU of service and database, for {work}: {', '.join(costs)}."
 
 
 def _against_peers(case: Result) -> Iterator[str]:
     """Divides the medians that the headline's table shows."""
-    for peer, title in (("sql", "one statement each"), ("grouped", "SQL with group commit")):
+    for peer, title in PEER_TITLES.items():
         if peer in case["sides"]:
             rate, cpu = (
                 number(round(_middle(case, "one", name)) / max(1, round(_middle(case, peer, name))))
@@ -145,7 +165,12 @@ def headline(result: Result) -> Iterator[str]:
         "Python unless its row says compiled. An SQL service has one process, or two where that was faster. "
         "In {pools:,} pools:"
     ).format_map(result["plan"] | result["machine"] | result["postgres"])
-    yield "\n".join(f"- {sentence}" for sentence in _against_peers(loads["many"]))
+    sentences = [
+        *_against_peers(loads["many"]),
+        _whole_cpu(loads["many"], "a reservation"),
+        _whole_cpu(loads["reads"], "a request at nine reads per write"),
+    ]
+    yield "\n".join(f"- {sentence}" for sentence in sentences)
 
 
 def _details(distance: str, result: Result) -> Iterator[str]:
@@ -153,7 +178,7 @@ def _details(distance: str, result: Result) -> Iterator[str]:
         yield from (LOADS[load], SIDES[side].title)
         yield spread([each["per_second"] for each in case["sides"][side]["rounds"]])
         yield spread([each["server_cpu_us"] for each in case["sides"][side]["rounds"]])
-        yield _cpu_us(case, side, "service", "client", "proxy")
+        yield cpu_us(case, side, "service", "client", "proxy")
         yield from [division_and_range(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
 
     yield f"With the {DISTANCES[distance]}, an empty query took {number(result['round_trip_ms'])} ms."
@@ -163,10 +188,11 @@ def _details(distance: str, result: Result) -> Iterator[str]:
     yield table(head, rows)
 
 
-def service_section(result: Result) -> Iterator[str]:
+def service_section(result: Result, after_headline: Iterable[str]) -> Iterator[str]:
     yield "## The capacity service"
     yield INTRODUCTION.format(**result["plan"], region=POOLS_PER_REGION, batch=BATCH, cores=result["machine"]["cores"])
     yield from headline(result)
+    yield from after_headline
     missing = [side.title for name, side in SIDES.items() if name not in result["plan"]["sides"]]
     if missing:
         yield f"This run did not measure: {'; '.join(missing)}."

@@ -35,6 +35,7 @@ that release and the next."""
 def _absent(results: Results) -> Iterator[str]:
     titles = {"service": "The capacity service"} | {peer.name: peer.title for peer in PEERS}
     titles |= {"transfers": "The comparison of transfers", "jobs": "The comparison of job queues"}
+    titles["standby"] = "The capacity service with a standby"
     titles["large"] = "The large journal"
     titles["report"] = "The comparison of snapshots and actors"
     for name, title in titles.items():
@@ -88,6 +89,8 @@ def summary_section(results: Results) -> Iterator[str]:
     machines = {peer.title: result["machine"] for peer, result in measured(results)}
     if "distances" in results.get("service", {}):
         machines["the capacity service"] = results["service"]["machine"]
+    if "distances" in results.get("standby", {}):
+        machines["the capacity service with a standby"] = results["standby"]["machine"]
     if cases:
         machines["transfers"] = results["transfers"]["machine"]
     if "peak" in results.get("large", {}):

@@ -19,9 +19,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.compare.service", description=__doc__)
     parser.add_argument("changes", nargs="*", metavar="NAME=VALUE", help="of the plan: sides=sql,one rounds=3")
     parser.add_argument("--quick", action="store_true", help="a smoke run")
+    parser.add_argument("--standby", action="store_true", help="with a synchronous standby 2 ms away")
     parser.add_argument("--data", type=Path, default=Path("/var/tmp"), help="the databases' directory (%(default)s)")
     arguments = parser.parse_intermixed_args()
-    plan = asdict(QUICK if arguments.quick else Plan())
+    defaults = QUICK if arguments.quick else Plan()
+    if arguments.standby:
+        defaults = defaults.with_standby()
+    plan = asdict(defaults)
     for name, _, value in (change.partition("=") for change in arguments.changes):
         if name not in plan:
             parser.error(f"unknown setting {name!r}; choose from {', '.join(plan)}")

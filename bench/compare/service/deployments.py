@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -176,6 +177,10 @@ class Nodes(Deployment):
             node = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **place)
         stack.callback(kill_with_descendants, node)
         return node
+
+    def require_standby(self) -> None:
+        command = [sys.executable, "-m", "_actorkit_main", "journal", "require", "--standby", self.database]
+        subprocess.check_output(command, env=program_environment(self._directory), timeout=ANSWER_MAX_S)
 
     def wait_until_ready(self) -> None:
         self._wait_for(lambda: all(map(_is_ready, self.ports)))

@@ -33,18 +33,18 @@ class Way:
     def cpu_s(self) -> float:
         return 0.0 if self._proxy is None else family_cpu_s(self._proxy.pid)
 
-    def round_trip_ms(self, database: str) -> float:
-        """The median time of an empty query."""
-        return round(median(asyncio.run(_ping(self.url(database)))) * 1e3, 2)
+    def round_trip_ms(self, database: str, query: str = "SELECT") -> float:
+        """The median time of a query, by default an empty one."""
+        return round(median(asyncio.run(_ping(self.url(database), query))) * 1e3, 2)
 
 
-async def _ping(database: str) -> list[float]:
+async def _ping(database: str, query: str) -> list[float]:
     connection = await asyncpg.connect(database)
     times_s = []
     try:
         for _ in range(PINGS):
             begin_s = time.perf_counter()
-            await connection.execute("SELECT")
+            await connection.execute(query)
             times_s.append(time.perf_counter() - begin_s)
     finally:
         await connection.close()

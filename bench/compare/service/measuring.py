@@ -17,11 +17,12 @@ from bench.compare.processes import Postgres, cpu_s_by_pid
 from bench.compare.service.client import Played
 from bench.compare.service.deployments import CompiledNodes, Deployment, GroupCommitService, Nodes, SqlService
 from bench.compare.service.distance import DELAYS_MS, Way, way_to
-from bench.compare.service.loads import LOADS, requests_of, reservation
+from bench.compare.service.loads import LOADS, STANDBY_LOADS, callers_of, requests_of, reservation
 from bench.compare.service.sides import PROCESSES, PURE_SIDES, SIDES
+from bench.compare.service.standby import Standby
 
 FINALISTS = 3
-COSTS = "service", "server", "proxy", "client"
+COSTS = "service", "server", "proxy", "client", "standby"
 
 
 @dataclass(frozen=True)
@@ -44,6 +45,18 @@ class Plan:
     loads: tuple[str, ...] = tuple(LOADS)
     distant_loads: tuple[str, ...] = tuple(LOADS)
     sides: tuple[str, ...] = tuple(SIDES)
+    standby_ms: float = 0.0
+    """The round trip to a synchronous standby. With 0 there is no standby."""
+
+    def with_standby(self) -> Plan:
+        return replace(
+            self,
+            standby_ms=2.0,
+            rounds=self.distant_rounds,
+            distances=("loopback",),
+            loads=tuple(STANDBY_LOADS),
+            sides=("sql", "grouped", "one"),
+        )
 
 
 PUBLISHED = Plan(distant_loads=("many", "hot"))
@@ -53,8 +66,11 @@ QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, 
 class Measurement:
     """Nodes idle between their rounds. If they were frozen, they would lose their leases."""
 
-    def __init__(self, plan: Plan, python: Path, postgres: Postgres, directory: Path) -> None:
+    def __init__(
+        self, plan: Plan, python: Path, postgres: Postgres, directory: Path, standby: Standby | None = None
+    ) -> None:
         self._plan = plan
+        self._standby = standby
         self._postgres = postgres
         self._directory = directory
         place = plan.pools, python, postgres, directory
@@ -74,6 +90,9 @@ class Measurement:
                 if peer in self._deployments:
                     versions |= peer.versions()
             self._on_each(lambda each: each.stop())
+        for each in self._deployments:
+            if self._standby and isinstance(each, Nodes):
+                each.require_standby()
         distances = {name: self._at_distance(name) for name in self._plan.distances}
         with self._running(Way(), alone=True):
             self._on_each(lambda each: each.check_deduplication())
@@ -164,13 +183,18 @@ class Measurement:
     def _play(self, side: str, load: str, seconds: float) -> Played:
         batch = SIDES[side].batch
         requests = requests_of(load, self._plan.pools, batch)
-        callers = max(1, self._plan.callers // batch)
+        callers = max(1, callers_of(load, self._plan.callers) // batch)
         return self._sides[side].play(requests, seconds, callers, follows_hints=SIDES[side].follows_hints)
 
     def _cpu_s(self, deployment: Deployment, way: Way) -> dict[str, float]:
         idle = [pid for each in self._deployments if each is not deployment for pid in each.pids]
         idle_s = sum(cpu_s_by_pid(idle).values())
-        return {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "proxy": way.cpu_s(), "idle": idle_s}
+        used_s = {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "proxy": way.cpu_s(), "idle": idle_s}
+        used_s["standby"] = 0.0
+        if self._standby:
+            used_s["standby"] = self._standby.cpu_s()
+            used_s["proxy"] += self._standby.proxy_cpu_s()
+        return used_s
 
     def _round(self, side: str, load: str, way: Way) -> dict[str, float]:
         deployment = self._sides[side]
@@ -195,10 +219,24 @@ class Measurement:
 def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
     if not has_compiler():
         plan = replace(plan, sides=tuple(side for side in plan.sides if side in PURE_SIDES))
-    with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400") as postgres:
-        return Measurement(plan, python, postgres, directory).run() | {"postgres": postgres.settings()}
+    postgres = Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400")
+    standby = None
+    if plan.standby_ms:
+        standby = Standby(postgres, directory / "standby")
+    with postgres, ExitStack() as stack:
+        facts: dict[str, Any] = {"postgres": postgres.settings()}
+        if standby:
+            stack.enter_context(standby.following(plan.standby_ms))
+            facts["commit_ms"] = standby.commit_ms()
+        return Measurement(plan, python, postgres, directory, standby).run() | facts
 
 
 def measure_service(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
     return measure_plan(QUICK if quick else PUBLISHED, interpreter("actorkit"), directory)
+
+
+def measure_standby(directory: Path, *, quick: bool) -> dict[str, Any]:
+    """Like ``measure_service``, with a synchronous standby."""
+    plan = QUICK if quick else PUBLISHED
+    return measure_plan(plan.with_standby(), interpreter("actorkit"), directory)

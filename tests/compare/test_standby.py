@@ -1,0 +1,53 @@
+"""The comparison with a standby: commits wait for it, and the page gives the gains, the losses and the whole CPU."""
+
+import json
+import sys
+from dataclasses import asdict, replace
+from pathlib import Path
+from tempfile import gettempdir
+
+import pytest
+
+from bench.compare.__main__ import RESULTS
+from bench.compare.page import METHOD_PAGE, README, write_page
+from bench.compare.page.readme import BEGIN, END
+from bench.compare.processes import scratch
+from bench.compare.service.measuring import QUICK, Plan, measure_plan
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.mark.slow
+@pytest.mark.heavy
+def test_every_commit_waits_for_the_distant_standby(monkeypatch):
+    monkeypatch.setenv("PGPORT", "5432")  # The measurement sets it, and later tests must not see that.
+    plan = replace(QUICK.with_standby(), standby_ms=20, trial_s=0, loads=("four",), sides=("sql", "one"))
+    with scratch(Path(gettempdir())) as directory:
+        result = measure_plan(plan, Path(sys.executable), directory)
+    assert result["commit_ms"] >= 20
+    assert result["verified"] > 2 * plan.pools
+    for side in result["distances"]["loopback"]["loads"]["four"]["sides"].values():
+        assert side["rounds"][0]["per_second"] <= 4 / 0.020
+
+
+def test_the_pages_give_the_gain_the_loss_and_the_whole_cpu(tmp_path):
+    def case(**rates):
+        costs = {"service_cpu_us": 300, "server_cpu_us": 150, "standby_cpu_us": 50, "proxy_cpu_us": 7}
+        sides = {name: {"settings": {}, "rounds": [{"per_second": rate, **costs}]} for name, rate in rates.items()}
+        sides["sql"]["settings"] = {"connections": 6}
+        return {"sides": sides}
+
+    service = json.loads(RESULTS.read_text())["service"]
+    loads = {"four": case(sql=800, grouped=500, one=400), "hot": case(sql=400, grouped=4000, one=2000)}
+    standby = {"plan": asdict(Plan().with_standby()), "distances": {"loopback": {"loads": loads}}, "commit_ms": 3}
+
+    page = write_page({"service": service, "standby": service | standby}, tmp_path).read_text()
+
+    assert "| four callers | actorkit, one node | 400 | 10.0 | 300 + 150 + 50 = 500 | 0.2 | 400 ÷ 800 = " in page
+    assert "| one hot pool | actorkit, one node | 2,000 | 32.0 | 300 + 150 + 50 = 500 | 1.0 | 2,000 ÷ 400 = " in page
+    assert "four callers, with a standby" in page.partition("## What each peer does better")[2]
+    readme = (tmp_path / README).read_text().partition(BEGIN)[2].partition(END)[0]
+    assert "one statement each: four callers **0.50**, one hot pool **5.00**." in readme
+    assert "group commit: four callers **0.80**, one hot pool **0.50**." in readme
+    assert readme in page
+    assert "| four callers | `connections=6` |" in (tmp_path / METHOD_PAGE).read_text()
