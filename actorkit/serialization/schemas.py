@@ -38,10 +38,11 @@ _log = get_logger("actorkit.serialization")
 class Added:
     """The default factory of a field declared with ``added``. A field with this factory may be missing from events."""
 
-    __slots__ = ("make",)
+    __slots__ = ("make", "unrelated_to")
 
-    def __init__(self, make: Callable[[], Any]) -> None:
+    def __init__(self, make: Callable[[], Any], unrelated_to: tuple[str, ...] = ()) -> None:
         self.make = make
+        self.unrelated_to = unrelated_to
 
     def __call__(self) -> Any:
         return self.make()
@@ -120,7 +121,7 @@ _KINDS: Final[dict[type[inspect.Type], str]] = {
     inspect.UUIDType: "UUID",
     inspect.DecimalType: "Decimal",
 }
-_ALSO_READS: Final[dict[str, frozenset[str]]] = {
+ALSO_READS: Final[dict[str, frozenset[str]]] = {
     "float": frozenset({"int"}),
     "Decimal": frozenset({"int", "float"}),
     "list": frozenset({"tuple"}),
@@ -156,6 +157,8 @@ class SchemaBuilder:
         self._records: list[Record] = []
         self.classes: list[Any] = []
         """The class of each record."""
+        self.unrelated: dict[tuple[int, str], tuple[str, ...]] = {}
+        """The ``unrelated_to`` of each ``added`` field, by the record's index and the field's stored name."""
         self._type(type_info(record))
         self.schema: Schema = tuple(self._records)
 
@@ -220,6 +223,9 @@ class SchemaBuilder:
             or defaults.get(field.encode_name) == ""
             or (are_added and not field.required)
         )
+        for field in fields:
+            if isinstance(field.default_factory, Added):
+                self.unrelated[number, field.encode_name] = field.default_factory.unrelated_to
         # For a generic alias such as ``Box[int]``, take the class ``Box``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls
         omits_defaults = cls is not None and cls.__struct_config__.omit_defaults
@@ -300,11 +306,16 @@ class Comparison:
     def __init__(self, own: Schema, stored: Schema) -> None:
         self._own = own
         self._stored = stored
-        self._compared: set[tuple[int, int]] = set()
+        self._compared: dict[tuple[int, int], str] = {}
 
     def all(self) -> Iterator[Incompatibility]:
         event = (Shape("record"),)
         return self._types(event, event, "")
+
+    def paired_records(self) -> dict[tuple[int, int], str]:
+        """Map the indexes of each current record and of a stored record that it reads to their path."""
+        list(self.all())
+        return self._compared
 
     def _types(self, own: Type, stored: Type, path: str) -> Iterator[Incompatibility]:
         for shape in stored:
@@ -325,7 +336,7 @@ class Comparison:
         same = [shape for shape in own if shape.kind == stored.kind]
         if stored.kind == "record":
             same = [shape for shape in same if self._same_tag(shape, stored, alone=len(same) == 1)]
-        others = [shape for shape in own if stored.kind in _ALSO_READS.get(shape.kind, ())]
+        others = [shape for shape in own if stored.kind in ALSO_READS.get(shape.kind, ())]
         anything = [shape for shape in own if shape.kind == "anything"]
         return next((shape for shape in anything or same or others if _accepts(shape, stored)), None)
 
@@ -338,7 +349,7 @@ class Comparison:
     def _records(self, number: int, stored_number: int, path: str) -> Iterator[Incompatibility]:
         if (number, stored_number) in self._compared:
             return
-        self._compared.add((number, stored_number))
+        self._compared[number, stored_number] = path
         own, stored = self._own[number], self._stored[stored_number]
         if own.array:
             for name, before in zip(own.fields, stored.fields, strict=False):

@@ -1,0 +1,85 @@
+"""Finds the ``added`` fields that may be stored fields under a new name.
+
+A record may lose a field, and it may gain an ``added`` one. But a rename looks like both at once, and every stored
+value would then be read as the default. The other schemas in the journal show whether the change is a new one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import product
+from typing import Any, NamedTuple
+
+import msgspec
+
+from actorkit.serialization.schemas import ALSO_READS, Comparison, Record, Schema, SchemaBuilder, Type, joined
+
+
+class Rename(NamedTuple):
+    """A stored field that the class lacks, and an ``added`` field that could hold its values."""
+
+    lost: str
+    gained: str
+    """The dotted path of the added field."""
+    is_new: bool
+    """False if an earlier release has stored records with this change, or with the removal alone."""
+
+
+class _Stored(NamedTuple):
+    record: Record
+    schema: Schema
+    release: int
+    path: str
+
+
+def possible_renames(cls: Any, releases: Mapping[str, int]) -> Iterator[Rename]:
+    """Compare a class with its stored schemas. ``releases`` maps each to the number of the release that stored it."""
+    own = SchemaBuilder(cls)
+    histories: dict[int, list[_Stored]] = {}
+    for encoded, release in releases.items():
+        schema = msgspec.json.decode(encoded, type=Schema)
+        for (number, stored_number), path in Comparison(own.schema, schema).paired_records().items():
+            histories.setdefault(number, []).append(_Stored(schema[stored_number], schema, release, path))
+    for number, history in histories.items():
+        for stored in history:
+            yield from _renames(own, number, stored, history)
+
+
+def _renames(own: SchemaBuilder, number: int, stored: _Stored, history: list[_Stored]) -> Iterator[Rename]:
+    record = own.schema[number]
+    before = stored.record.fields
+    ever = [each.record.fields.keys() for each in history]
+    later = [each.record.fields.keys() for each in history if each.release > stored.release]
+    for lost, gained in product(sorted(before.keys() - record.fields.keys()), record.added):
+        if lost in own.unrelated.get((number, gained), ()):
+            continue
+        if any(lost in names and gained in names for names in ever):
+            continue
+        was_removed_first = any(lost not in names and gained not in names for names in later)
+        # A removal may have been rolled back, which leaves no trace. It is certain once a release has built on it.
+        if was_removed_first and any(lost not in names and names - before.keys() for names in later):
+            continue
+        if _could_hold(record.fields[gained], before[lost], own.schema, stored.schema):
+            is_known = was_removed_first or record.fields.keys() in ever or any(gained in names for names in later)
+            yield Rename(lost, joined(stored.path, gained), is_new=not is_known)
+
+
+def _could_hold(own: Type, stored: Type, own_schema: Schema, stored_schema: Schema) -> bool:
+    """Return whether two types share a value other than ``None``. A rename may come with a narrower type."""
+    for reader, shape in product(own, stored):
+        if "None" in (reader.kind, shape.kind):
+            continue
+        if "anything" in (reader.kind, shape.kind) or shape.kind in ALSO_READS.get(reader.kind, ()):
+            return True
+        if reader.kind != shape.kind or (reader.values and shape.values and not {*reader.values} & {*shape.values}):
+            continue
+        if reader.kind == "record":
+            record = own_schema[reader.record]
+            required = record.fields.keys() - record.defaults.keys()
+            if not required or record.fields.keys() & stored_schema[shape.record].fields.keys():
+                return True
+        elif all(
+            _could_hold(*pair, own_schema, stored_schema) for pair in zip(reader.parts, shape.parts, strict=False)
+        ):
+            return True
+    return False
