@@ -42,6 +42,7 @@ from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Began
 from actorkit.workflow.function.endings import Failed
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.function.recorded_calls import RecordedCalls
 from actorkit.workflow.model.messages import HistorySummary
 from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
@@ -228,8 +229,10 @@ class _Worker:
     async def _why_held(self, workflow: Workflow[Any, Any], stream: str, summary: HistorySummary) -> str:
         executions: list[FunctionExecution] = []
 
-        def start(began: Began, cancelled: bool) -> FunctionExecution:
-            execution, coroutine = prepare(workflow, PersistenceId.parse(stream), summary.rules, began, lambda: True)
+        def start(began: Began, cancelled: bool, calls: RecordedCalls) -> FunctionExecution:
+            execution, coroutine = prepare(
+                workflow, PersistenceId.parse(stream), summary.rules, began, lambda: True, calls
+            )
             executions.append(execution)
             execution.run(coroutine, cancelled=cancelled)
             return execution

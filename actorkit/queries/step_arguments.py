@@ -24,6 +24,7 @@ from actorkit.workflow.attempt.work import FunctionCall, Step
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Began
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.function.recorded_calls import RecordedCalls
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.messages import summary_of
 from actorkit.workflow.model.outcomes import StepOutcome
@@ -64,8 +65,8 @@ async def step_arguments(
     found, executions = StepArguments(), list[FunctionExecution]()
     until_s = time.thread_time() + _REPLAY_MAX_S
 
-    def start(began: Began, cancelled: bool) -> FunctionExecution:
-        execution, coroutine = prepare(workflow, run, timeline.state.rules, began, lambda: True)
+    def start(began: Began, cancelled: bool, calls: RecordedCalls) -> FunctionExecution:
+        execution, coroutine = prepare(workflow, run, timeline.state.rules, began, lambda: True, calls)
         executions.append(execution)
         execution.run(coroutine, cancelled=cancelled)
         return execution
@@ -82,9 +83,9 @@ async def step_arguments(
             execution.close()
 
     class Reader(HistoryReader):
-        async def outcomes(self) -> AsyncGenerator[StepOutcome]:
+        async def reading_ahead(self, calls: RecordedCalls) -> AsyncGenerator[StepOutcome]:
             # ``replay`` reads one outcome ahead, so this resumes just before each delivery.
-            async with aclosing(super().outcomes()) as outcomes:
+            async with aclosing(super().reading_ahead(calls)) as outcomes:
                 async for outcome in outcomes:
                     yield outcome
                     collect(executions[0])

@@ -13,7 +13,7 @@ from copy import deepcopy
 from decimal import Decimal
 from functools import cached_property, lru_cache, partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
 import msgspec
 
@@ -24,6 +24,7 @@ from actorkit.serialization.metadata import (
     Role,
     TypeGraph,
     has_decorator,
+    has_function,
     has_validator,
     is_validated_when_built,
     role_of,
@@ -34,6 +35,9 @@ if TYPE_CHECKING:
     from actorkit.serialization.adapters.json_text import ForJson
     from actorkit.serialization.adapters.objects import ForObjects
 
+T = TypeVar("T")
+
+_only_converts: Final = ContextVar("actorkit_only_converts", default=False)
 skips_checks: Final = ContextVar("actorkit_skips_checks", default=False)
 predates_checks: Final = ContextVar[Callable[[], bool] | None]("actorkit_predates_checks", default=None)
 """While a message is handled: finds out whether it is older than its checks. Its handler may then break checks too."""
@@ -53,6 +57,19 @@ def already_checked(given: bytes = b"") -> Generator[None]:
         skips_checks.reset(skipping)
 
 
+def despite(refusal: InvalidValue, make: Callable[[], T]) -> T:
+    """Make a refused call again, while its validators only convert. Raises ``refusal`` if that fails too."""
+    if _only_converts.get():
+        raise refusal
+    token = _only_converts.set(True)
+    try:
+        return make()
+    except Exception:  # noqa: BLE001 - a validator may crash on a value that an earlier check has refused
+        raise refusal from refusal.__cause__
+    finally:
+        _only_converts.reset(token)
+
+
 def are_checks_in_force() -> bool:
     """Return whether a value that is made here must pass its checks."""
     is_excused = predates_checks.get()
@@ -62,7 +79,8 @@ def are_checks_in_force() -> bool:
 class Checks:
     """The checks of one type. Pydantic is imported only if it has some."""
 
-    def __init__(self, declared: Any, where: str) -> None:
+    def __init__(self, declared: Any, where: str, *, is_event: bool = False) -> None:
+        self._is_event = is_event
         graph = TypeGraph(declared, where)
         self._root = graph.root
         self._checked = graph.leading_to(filter(_has_check, graph.nodes))
@@ -73,6 +91,7 @@ class Checks:
         self.reads_json = not self.is_empty or not all(is_model(node.origin) for node in built)
         """True if Pydantic must read the type's JSON. msgspec calls it for a model, but not for its dataclasses."""
         self.may_convert_json = self.may_convert or bool(built)
+        self.validators = [item.func for node in graph.nodes for item in node.items if has_function(item)]
         self.accepted = AcceptedRecords(graph)
         self._has_decimals = any(node.origin is Decimal for node in graph.nodes)
 
@@ -89,9 +108,18 @@ class Checks:
             raise DeclarationError(
                 f"The checks of {self._root.where} need Pydantic. Install it, or declare them with msgspec.Meta."
             )
+        from actorkit.serialization.adapters.events import ForEvents
         from actorkit.serialization.adapters.objects import ForObjects
 
+        if self._is_event:
+            return ForEvents(self._checked)
         return ForObjects(self._checked)
+
+    @cached_property
+    def _recorded(self) -> ForObjects:
+        from actorkit.serialization.adapters.recorded import ForRecorded
+
+        return ForRecorded(self._checked)
 
     @cached_property
     def _json(self) -> ForJson:
@@ -106,6 +134,8 @@ class Checks:
         try:
             return _validated(self._objects.adapter(self._root).validate_python, value, name)
         except InvalidValue:
+            if _only_converts.get():
+                return _validated(self._recorded.adapter(self._root).validate_python, value, name)
             if are_checks_in_force():
                 raise
             return value
@@ -134,7 +164,7 @@ def checks_of(declared: Any) -> Checks:
 
 
 def _checks(declared: Any) -> Checks:
-    return Checks(declared, f"{declared!r:.200}")
+    return Checks(declared, f"{declared!r:.200}", is_event=hasattr(declared, "event_upcasters"))
 
 
 _remembered_checks = lru_cache(maxsize=1024)(_checks)

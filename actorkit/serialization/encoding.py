@@ -25,7 +25,7 @@ from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.checks import Checks, checks_of
 from actorkit.serialization.codec import decoder_for, encoder_for
 from actorkit.serialization.containers import CONTAINERS
-from actorkit.serialization.model_types import Foreign, is_model, storable
+from actorkit.serialization.model_types import Foreign, is_model, is_of_pydantic, name_of, spelled_out, storable
 from actorkit.serialization.models import all_parts, dumped_with_deques, layout_of, parts_of_type, validated
 from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
 from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
@@ -283,6 +283,10 @@ def _why_unserializable(cls: Any) -> str:
     name = getattr(cls, "__qualname__", str(cls))
     if cls in CONTAINERS:
         return f"{name} cannot be serialized outside of a state. Use a list or a dict here"
+    if spelled_out(cls) is not cls:
+        return f"{name} cannot stand alone here. Write Annotated[{name_of(spelled_out(cls))}, {name}]"
+    if is_of_pydantic(cls) and not name.startswith("Secret"):
+        return f"{name} cannot be serialized outside of a model. Make it a field of a BaseModel"
     if hasattr(cls, "__fields_set__"):
         return f"{name} is a Pydantic 1 model. Derive it from the BaseModel of Pydantic 2, or make it a dataclass"
     return (

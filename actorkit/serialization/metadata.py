@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from actorkit.serialization.model_types import Choice, is_field_info, is_model
+from actorkit.serialization.model_types import Choice, is_field_info, is_model, spelled_out
 from actorkit.serialization.values import factories_of, fields_of
 
 BOUNDS: Final = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern")
@@ -87,6 +87,8 @@ class TypeGraph:
         return found
 
     def _node(self, declared: Any, where: str, validated_by: Any) -> Node:
+        if validated_by is None:
+            declared = spelled_out(declared)
         origin = get_origin(declared) or declared or NoneType
         given = get_args(declared)
         if isinstance(declared, TypeVar):
@@ -164,6 +166,11 @@ def has_validator(node: Node) -> bool:
     # Pydantic matches a pattern before it changes the case.
     changes_case = any(getattr(item, "to_lower", None) or getattr(item, "to_upper", None) for item in checks)
     return changes_case and any(getattr(item, "pattern", None) for item in checks)
+
+
+def has_function(item: Any) -> bool:
+    """Return whether an item of metadata is one of Pydantic's validators that call the program's ``item.func``."""
+    return bool(class_names(item) & {"AfterValidator", "BeforeValidator", "WrapValidator", "PlainValidator"})
 
 
 def reads_raw_input(node: Node) -> bool:

@@ -89,9 +89,24 @@ class Foreign(_StandIn):
 def storable(declared: Any) -> Any:
     """Rewrite a type so that msgspec accepts it: each union that contains a Pydantic model becomes a ``Choice``.
 
+    ``EmailStr`` and the like are ``spelled_out``.
     The annotations of structs within the type are replaced in the same way.
     """
-    return _Rewriter().type(declared) if "pydantic.main" in sys.modules else declared
+    return _Rewriter().type(declared) if "pydantic" in sys.modules else declared
+
+
+def spelled_out(declared: Any) -> Any:
+    """Return ``Annotated[str, EmailStr]`` for ``EmailStr``, and so on. Return any other type as it is."""
+    if not is_of_pydantic(declared) or declared not in _plain_types():
+        return declared
+    plain = _plain_types()[declared]
+    if get_origin(plain) is Annotated:  # Its constraint would also apply to stored values.
+        plain = get_args(plain)[0]
+    return cast("Any", Annotated)[plain, declared]
+
+
+def is_of_pydantic(declared: Any) -> bool:
+    return isinstance(declared, type) and declared.__module__ in ("pydantic.types", "pydantic.networks")
 
 
 class _Rewriter:
@@ -101,6 +116,8 @@ class _Rewriter:
         self._seen: set[Any] = set()
 
     def type(self, declared: Any) -> Any:
+        if is_of_pydantic(declared):
+            return spelled_out(declared)
         origin, given = get_origin(declared), get_args(declared)
         if origin is Literal:
             return declared

@@ -7,6 +7,8 @@ import re
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
+from copy import copy
+from functools import wraps
 from types import GenericAlias
 from typing import Annotated, Any, Final, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints
 
@@ -16,7 +18,15 @@ import typing_extensions
 from pydantic_core import PydanticCustomError
 
 from actorkit.errors import DeclarationError
-from actorkit.serialization.metadata import BOUNDS, Node, class_names, constant_defaults, is_record, validates_itself
+from actorkit.serialization.metadata import (
+    BOUNDS,
+    Node,
+    class_names,
+    constant_defaults,
+    has_function,
+    is_record,
+    validates_itself,
+)
 from actorkit.serialization.model_types import is_field_info, is_model
 from actorkit.serialization.models import info_of
 from actorkit.serialization.values import NO_DEFAULT, fields_of
@@ -91,12 +101,31 @@ class Description(ABC):
         inner = self.inside(node).rewritten(node.arguments[0], is_encoded=is_encoded, has_rivals=has_rivals)
         items: list[Any] = []
         if node.validated_by is None:
-            items += [item for item in get_args(node.declared)[1:] if not self.ignores(item)]
+            items += self.metadata(node)
         elif is_model(node.validated_by):
             items += [check for item in node.items if isinstance(item, msgspec.Meta) for check in _translated(item)]
         if not items:
             return inner
         return annotated[inner, *items]
+
+    def metadata(self, node: Node) -> list[Any]:
+        """Return the items of an ``Annotated`` for Pydantic."""
+        return [self._wrapped(node, item) for item in get_args(node.declared)[1:] if not self.ignores(item)]
+
+    def _wrapped(self, node: Node, item: Any) -> Any:
+        if not has_function(item):
+            return item
+        function = self.around_function(node, item)
+        if function is None:
+            return item
+        changed = copy(item)
+        # Pydantic reads from the signature whether the function takes a ``ValidationInfo``.
+        object.__setattr__(changed, "func", wraps(item.func, updated=())(function))
+        return changed
+
+    def around_function(self, node: Node, item: Any) -> Callable[..., Any] | None:
+        """Return the function to call instead of a validator's ``item.func``, if there is one."""
+        return None
 
     def _alias(self, node: Node, is_encoded: bool, has_rivals: bool) -> Any:
         if node in self._entered:  # The alias contains itself.
