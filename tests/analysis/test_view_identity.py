@@ -263,13 +263,16 @@ def test_a_large_constant_hides_no_code(identity):
 
 
 def test_it_changes_with_the_version_of_a_package_that_the_code_uses(identity, monkeypatch):
-    versions = {"pydantic": "2", "aiohttp": "3"}
+    source = edited("Money(21)", "click.unstyle(Money(21))") + "import click\n"
+    versions = {"pydantic": "2", "aiohttp": "3", "click": "8"}
     monkeypatch.setattr("actorkit.analysis.identity.versions_of", versions.get)
-    before = identity(SOURCE)
+    before = identity(source)
     versions["aiohttp"] = "4"
-    assert identity(SOURCE) == before
+    assert identity(source) == before
     versions["pydantic"] = "3"
-    assert identity(SOURCE) != before
+    assert identity(source) == before
+    versions["click"] = "9"
+    assert identity(source) != before
 
 
 def test_code_that_cannot_be_read_counts_as_new_each_time(identity, monkeypatch):
