@@ -41,6 +41,7 @@ class Plan(NamedTuple):
     cores: float
     pools: int
     hot_reservations: int
+    rate: float | None
     peak_s: float
     steady_s: float
     changed_view: bool
@@ -88,6 +89,25 @@ class Deploy:
     async def _run(self) -> str:
         async with asyncio.timeout(PATIENCE_S):
             await create_pools(self._journal, self._load.ledger, self._plan.hot_reservations)
+        if self._plan.rate is None:
+            outcome = await self._run_near_peak()
+        else:
+            outcome = await self._run_at(self._plan.rate)
+        problems = await self._load.finish()
+        if problems:
+            raise RuntimeError(" ".join(problems))
+        return outcome
+
+    async def _run_at(self, rate: float) -> str:
+        await asyncio.gather(*map(self._start, self._backends))
+        await self._offer(rate, asyncio.sleep(WARM_UP * self._plan.steady_s))
+        began_s = self._load.now_s()
+        await self._offer(rate, self._deploy())
+        if self._report_load(began_s):
+            return "failed"
+        return "passed"
+
+    async def _run_near_peak(self) -> str:
         await asyncio.gather(*map(self._start, self._remaining))
         # The first requests activate the pools, and would lower the peak.
         await self._load.closed_loop(WARM_UP * self._plan.steady_s)
@@ -102,9 +122,6 @@ class Deploy:
         after = await self._peak("after")
         if self._plan.overload_s:
             await self._overload(after)
-        problems = await self._load.finish()
-        if problems:
-            raise RuntimeError(" ".join(problems))
         return verdict(before.rate, after.rate, failed)
 
     def _say(self, text: str) -> None:
@@ -234,6 +251,7 @@ _CHECKOUT = click.Path(exists=True, file_okay=False, resolve_path=True, path_typ
 @click.option("--cores", type=_POSITIVE, default=0.25, help="The CPU quota of each node.")
 @click.option("--pools", type=click.IntRange(ITEMS_MAX), default=2_000, help="The number of hotel nights.")
 @click.option("--hot-reservations", type=click.IntRange(0), default=20_000, help="Those of the hot pool at the start.")
+@click.option("--rate", type=_POSITIVE, help="Offer so many requests a second, and measure no peak.")
 @click.option("--peak-s", type=_POSITIVE, default=30.0, help="The length of each measurement of the peak.")
 @click.option("--steady-s", type=_POSITIVE, default=15.0, help="The load before each peak, and around the deploy.")
 @click.option("--changed-view", is_flag=True, help="Deploy a release that can use neither the snapshots nor the view.")
@@ -245,6 +263,8 @@ def main(**options: Any) -> None:
     plan = Plan(**options)
     if not (plan.checkout / "_actorkit_main.py").exists():
         raise click.BadParameter(f"{plan.checkout} is not a checkout of actorkit.", param_hint="--checkout")
+    if plan.rate and plan.overload_s:
+        raise click.UsageError("--overload-s needs the peak, which --rate does not measure. Leave out one of them.")
     plan.logs.mkdir(parents=True, exist_ok=True)
     prepare_for_nodes(plan.logs)
     with running_server() as server, cpu_quota(plan.cores) as limit:
