@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
@@ -57,6 +57,12 @@ def giving_way(is_awaited: Callable[[], bool] = lambda: False) -> Generator[None
         yield
     finally:
         _work.set(before)
+
+
+def hurrying(is_awaited: Callable[[], bool]) -> AbstractContextManager[None]:
+    """Give the enclosing ``giving_way``, if there is one, a further reason not to pause within the block."""
+    work = _work.get()
+    return giving_way(lambda: work is None or work.is_awaited() or is_awaited())
 
 
 async def end_slice() -> None:

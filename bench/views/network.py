@@ -18,6 +18,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.recovering.first_replays import FirstReplays
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.replication.documents import NOTHING
@@ -120,6 +121,7 @@ class Node:
         self._owners = owners
         self.model = ReadModel(
             cast(Store, _Records(owners)),
+            cast(FirstReplays, None),  # No entity is replayed.
             persistence=PersistenceSettings(),
             settings=settings,
             clock=SystemClock(),

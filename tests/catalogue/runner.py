@@ -110,9 +110,11 @@ class Complaints(logging.Handler):
         raise structlog.DropEvent
 
 
-async def run(trials: list[Trial], journal: str, stage: str) -> None:
+async def run(trials: list[Trial], journal: str, stage: str) -> int:
+    """Return the number of snapshots that the replays for the views have stored at the start."""
     async with ActorSystem(f"sqlite:///{journal}", settings=SETTINGS) as system:
         await until(lambda: system.ready is None, "the node is ready")
+        renewed = system.snapshots.saved
         # An activation could publish a new value, and so hide a stale one.
         for trial in trials:
             trial.read_view(system, "view_at_start")
@@ -128,6 +130,7 @@ async def run(trials: list[Trial], journal: str, stage: str) -> None:
             trial.read_view(system, "view")
         # A node that stops drops the snapshots that still wait.
         await until(lambda: system.snapshots.is_idle, "the snapshots are stored")
+    return renewed
 
 
 def main(folder: str, journal: str, stage: str, report: str) -> None:
@@ -139,9 +142,11 @@ def main(folder: str, journal: str, stage: str, report: str) -> None:
     trials = [Trial(program) for program in all_programs()]
     for trial in trials:
         trial.load()
-    asyncio.run(run([trial for trial in trials if trial.cls], journal, stage))
+    renewed = asyncio.run(run([trial for trial in trials if trial.cls], journal, stage))
     seen = {trial.program.name: trial.seen for trial in trials}
-    Path(report).write_text(json.dumps({"programs": msgspec.to_builtins(seen), "complaints": complaints.lines}))
+    Path(report).write_text(
+        json.dumps({"programs": msgspec.to_builtins(seen), "complaints": complaints.lines, "renewed": renewed})
+    )
 
 
 if __name__ == "__main__":

@@ -126,4 +126,7 @@ def test_the_node_has_no_complaint_of_its_own(stage: str, reports: Reports) -> N
 
 
 def test_the_runner_sees_a_recovery_without_a_snapshot(reports: Reports) -> None:
-    assert reports["edited"]["programs"]["plain"]["replayed"] >= len(CALLS)
+    assert reports["edited"]["renewed"] > 0
+    assert reports["restarted"]["renewed"] == 0, "a view has found no snapshot"
+    # The replay for a view is not kept if the state loops over a set.
+    assert max(each["replayed"] for each in reports["edited"]["programs"].values()) >= len(CALLS)

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, published, query
 from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.recovering import recovery
+from actorkit.persistence.recovering import recovery, snapshot_audit
 from actorkit.persistence.recovering.recovery import Recovery
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import ActorSystems
@@ -21,6 +21,7 @@ SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=
 OUTSIDE = queue.Queue()
 """A library's object, whose contents no identity sees. It stands for a file."""
 NUMBERS = count()
+TARIFF = {"factor": 1}
 
 
 class Charged(Event, name="audited-charged"):
@@ -32,7 +33,7 @@ class Fees(State):
 
     @applies(Charged)
     def charged(self, event: Charged) -> None:
-        self.total += OUTSIDE.maxsize * (event.number >= 0)
+        self.total += OUTSIDE.maxsize * TARIFF["factor"] * (event.number >= 0)
 
 
 class Stamps(State):
@@ -135,6 +136,61 @@ def test_a_corrected_file_reaches_every_state_and_value(monkeypatch):
     assert warnings == ["entity.snapshot_differs"]
 
 
+async def with_snapshots(systems, *, free):
+    """Return a restarted node. The fee concerns the merchant "paying", and none of those with numbers."""
+    journal = MemoryJournal()
+    system = await systems(Merchant, journal=journal, settings=SETTINGS)
+    for number in range(free):
+        await system.get(Merchant, str(number)).charge_nothing(150)
+    await system.get(Merchant, "paying").charge(150)
+    await asyncio.sleep(1)
+    await system.stop()
+    return await systems(Merchant, journal=journal, settings=SETTINGS)
+
+
+async def test_a_setting_that_concerns_one_entity_in_thirty_is_noticed_within_seconds(actor_system, monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "maxsize", 1)
+    system = await with_snapshots(actor_system, free=29)
+    OUTSIDE.maxsize = 2
+    for id in *range(29), "paying":
+        await system.get(Merchant, str(id)).total()
+    await asyncio.sleep(10)
+    assert await system.get(Merchant, "paying").total() == 300
+
+
+async def test_a_value_that_is_set_after_the_start_has_even_long_histories_checked_at_once(actor_system, monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "maxsize", 1)
+    monkeypatch.setattr(snapshot_audit, "_EVENTS_MAX", 100)
+    system = await with_snapshots(actor_system, free=0)
+    monkeypatch.setitem(TARIFF, "factor", 2)
+    with capture_logs() as lines:
+        await system.get(Merchant, "paying").total()
+        await asyncio.sleep(0.1)
+    assert await system.get(Merchant, "paying").total() == 300
+    assert "entity.value_changed" in [line["event"] for line in lines]
+
+
+async def test_the_audit_takes_a_twentieth_of_the_time_and_later_one_entity_a_minute(actor_system, monkeypatch):
+    checked = []
+
+    async def check(self, entity_type, stream, sequence):
+        checked.append(stream)
+        await asyncio.sleep(0.05)
+
+    monkeypatch.setattr(snapshot_audit.SnapshotAudit, "_check", check)
+    system = await with_snapshots(actor_system, free=50)
+    for number in range(45):
+        await system.get(Merchant, str(number)).total()
+    await asyncio.sleep(snapshot_audit._FIRST_S + 9.5)
+    assert len(checked) == 10
+    await asyncio.sleep(60)
+    assert len(checked) == 36
+    for number in range(45, 50):
+        await system.get(Merchant, str(number)).total()
+    await asyncio.sleep(30)
+    assert len(checked) == 37
+
+
 async def test_a_finding_reaches_the_states_on_other_nodes(simulated_cluster, monkeypatch):
     monkeypatch.setattr(OUTSIDE, "maxsize", 1)
     cluster = await simulated_cluster(Merchant, nodes=2, shards=4, settings=SETTINGS)
@@ -180,7 +236,7 @@ def test_a_command_in_flight_leaves_no_wrong_value(monkeypatch):
         OUTSIDE.maxsize = 2
         system = await systems(Merchant, journal=journal, settings=SETTINGS)
         await system.get(Merchant, "a").total()
-        await asyncio.sleep(9.8)
+        await asyncio.sleep(snapshot_audit._FIRST_S - 0.2)
         journal.delay_s = 1.5
         assert await system.get(Merchant, "b").total() == 12
         await system.get(Merchant, "b").charge(1)

@@ -146,12 +146,14 @@ async def test_a_corrected_applies_method_counts_for_all_events(nodes: Nodes) ->
                     assert (await system.state_at(After, id, version=version)).state.total == version
             assert system.counters.snapshots_ignored == 2
             assert await system.get(After, "a").add(1) == 1_002
-            await spin_until(lambda: system.snapshots.saved == 1)
+            await until(lambda: system.snapshots.saved == 2)
     [why] = said(lines, "entity.snapshot_ignored")
     assert "other code" in why
     async with nodes.running(ScriptedJournal(journal.inner)) as system:
+        assert await system.get(After, "b").total() == 1_001
+        assert system.counters.events_replayed == 1, "there is a new snapshot, even without a command"
         assert await system.get(After, "a").total() == 1_002
-        assert system.counters.events_replayed == 1, "there is a new snapshot"
+        assert system.counters.events_replayed == 3
 
 
 class Balance(State):

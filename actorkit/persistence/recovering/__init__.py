@@ -2,6 +2,7 @@
 
 - ``recovery``: rebuilds a state from the journal. ``kept_state``: spares that after a failed commit.
 - ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``snapshot_audit``: removes wrong ones.
+- ``first_replays``: stores what a view or a warm-up has replayed.
 - ``slices``, ``slice_types``: the encoding of large snapshots.
 - ``undo_log``: reverses the events of a failed or aborted call. ``undo_policy`` decides when.
 """
