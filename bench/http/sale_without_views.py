@@ -6,17 +6,23 @@ import asyncio
 import sys
 
 import actorkit
-from actorkit import ActorSystem
+from actorkit import ActorSystem, command
 from bench.http.sale_pools import SHARDS, attributes, for_each
 from bench.processes import do_as_told, log_errors_only
 from examples.capacity_service.entity import Pool
 
 IN_FLIGHT = 500
 DEADLINE_S = 120
+RESERVED_AT_ONCE = 500
 
 
 class UnpublishedPool(Pool, name="pool"):
     availability = None
+
+    @command
+    def reserve_early(self, first: int, end: int) -> None:
+        for number in range(first, end):
+            self._grant(1, f"early-{number}")
 
 
 class Node:
@@ -36,10 +42,9 @@ class Node:
         await for_each(ids, change, IN_FLIGHT)
 
     async def reserve(self, id: str, times: int) -> None:
-        async def reserve_one(number: int) -> None:
-            await self._system.get(UnpublishedPool, id).reserve.options(deadline_s=DEADLINE_S)(1, f"early-{number}")
-
-        await for_each(range(times), reserve_one, IN_FLIGHT)
+        reserve = self._system.get(UnpublishedPool, id).reserve_early.options(deadline_s=DEADLINE_S)
+        for first in range(0, times, RESERVED_AT_ONCE):
+            await reserve(first, min(first + RESERVED_AT_ONCE, times))
 
     async def activate(self, ids: list[str]) -> list[tuple[int, int]]:
         """Return the remaining units and the version of each pool."""
