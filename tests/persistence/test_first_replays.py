@@ -12,6 +12,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.recovering import snapshot_audit
 from actorkit.persistence.settings import PersistenceSettings
+from tests.support.waiting import until
 
 SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=200, recovery_page_events=500))
 STREAM = "replayed-ledger/a"
@@ -221,6 +222,16 @@ async def test_no_snapshot_outlives_a_deletion_by_the_owner(service, monkeypatch
     monkeypatch.setattr(service.journal, "save_snapshot", save_late)
     await service.replay(release(2))
     assert await service.journal.load_snapshots(STREAM) == []
+
+
+@pytest.mark.thorough
+async def test_a_replay_is_not_kept_if_the_program_has_set_a_value_meanwhile(service, monkeypatch):
+    await service.deploy(release(1), LARGE, 1)
+    ledger = await service.deploy(release(2))
+    await until(lambda: APPLIED.events)
+    assert APPLIED.events < LARGE
+    monkeypatch.setitem(TARIFF, "fee", 5)
+    assert await ledger.total() == 7 * (LARGE + 1)
 
 
 @pytest.mark.thorough
