@@ -211,6 +211,8 @@ async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, 
     specs = running
     edits = []
     written = {}
+    schemas = []
+    rolled_back = set()
     for release in map(str, range(12)):
         cls = entity_of(specs, place)
         try:
@@ -222,8 +224,14 @@ async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, 
                     expected = {each.name: stored.get(each.identity, each.type(each.default)) for each in specs}
                     assert await system.get(cls, id).read() == expected, edits
             running = specs
-        except EventMismatch:
-            assert not set(edits) <= set(HARMLESS)
+            names = {each.stored_as or each.name for each in specs}
+            if names in schemas:  # The journal cannot tell such a removal from the rollback of a canary.
+                rolled_back |= set().union(*schemas[schemas.index(names) :]) - names
+            schemas.append(names)
+        except EventMismatch as error:
+            if set(edits) <= set(HARMLESS):
+                for what, _ in error.problems:
+                    assert any(f"{name}'" in what for name in rolled_back)
         edits = rng.choices(EDITS, k=rng.randint(1, 2))
         specs = running
         for edit in edits:
