@@ -58,7 +58,7 @@ ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench compare plots format lock clean
+.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench bench-release compare plots format lock clean
 .PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
 .PHONY: check-source check-mypy check-pyright
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
@@ -90,6 +90,7 @@ help:
 	@echo 'make coverage     report line and branch coverage per package'
 	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
 	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
+	@echo 'make bench-release  compare the CPU time with that of the previous release (BENCH_ARGS="--against 0.5.0")'
 	@echo 'make compare      measure actorkit beside its peers and rewrite docs/benchmarks.md (COMPARE_ARGS="pekko" selects some)'
 	@echo 'make plots        redraw the pictures of docs/tutorials/analytics.md from a replay of all bookings'
 	@echo 'make format       format the code and apply the fixes that ruff offers'
@@ -240,6 +241,9 @@ reference: $(VENV)/.ready-to-develop
 
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)
+
+bench-release: $(VENV)/.ready-to-develop
+	$(BIN)/python -m bench.release $(BENCH_ARGS)
 
 compare: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench.compare $(COMPARE_ARGS)

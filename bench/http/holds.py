@@ -27,8 +27,8 @@ import click
 import psutil  # type: ignore[import-untyped]
 
 import actorkit
-from bench.against_checkout import THIS_TREE
 from bench.http.sale_client import Backend, post
+from bench.http.sale_cluster import ROOT
 from bench.http.servers import CONNECTIONS, START_MAX_S
 from bench.processes import free_port, percentiles
 from tests.support.postgres import running_server
@@ -100,7 +100,7 @@ async def _serving(tree: Path, journal: str, pools: int = POOLS) -> AsyncGenerat
 
 async def compare_cpu(new_journal: Callable[[], str], against: Path | None, pairs: int, rounds: int) -> None:
     """Print the CPU time for a pair of requests. Each case has its own node, and the cases are interleaved."""
-    cases = {"plain": (THIS_TREE, Service.reserve_twice), "hold and confirm": (THIS_TREE, Service.hold_and_confirm)}
+    cases = {"plain": (ROOT, Service.reserve_twice), "hold and confirm": (ROOT, Service.hold_and_confirm)}
     if against is not None:
         cases["plain before"] = against, Service.reserve_twice
     spent_us: dict[str, list[float]] = {name: [] for name in cases}
@@ -183,7 +183,7 @@ async def _all_free(service: Service, pools: int) -> None:
 
 async def expire_together(journal: str, holds: int, pools: int, prepare_s: float, rate: int) -> None:
     """Print the time from the first expiry until all holds are free, and how the sale in the same pools went."""
-    async with _serving(THIS_TREE, journal, pools) as service:
+    async with _serving(ROOT, journal, pools) as service:
         due_s = time.time() + prepare_s
         expiries_s = await _hold_until(service, due_s, holds, pools)
         await asyncio.sleep(due_s - 1 - time.time())

@@ -82,7 +82,12 @@ def calls_by_function(nodes: int, rate: int, entities: int, shards: int = DEFAUL
             await load(members, reserve, chosen)
         return calls
 
-    counts = clusters.run(measure())
+    def rest(checks: Any, method: Any, *_: Any) -> None:
+        checks.resting.add(method.key)
+
+    # On virtual time, a node would watch every call for direct changes. A busy node watches few.
+    with patch("actorkit.sharding.region.ChangeChecks.spend", rest, create=True):
+        counts = clusters.run(measure())
     return {name: count / rate for name, count in counts.items() if name.startswith(_COUNTED)}
 
 
