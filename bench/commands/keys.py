@@ -168,7 +168,7 @@ async def measure_load(engine: str, url: str) -> list[dict[str, Any]]:
 
 
 @contextmanager
-def _journal(engine: str) -> Iterator[str]:
+def new_journal(engine: str) -> Iterator[str]:
     if engine == "sqlite":
         with scratch() as directory:
             yield f"sqlite:///{directory / 'keys.db'}"
@@ -178,13 +178,13 @@ def _journal(engine: str) -> Iterator[str]:
 
 
 def run_case(engine: str, entities: int) -> list[dict[str, Any]]:
-    with _journal(engine) as url:
+    with new_journal(engine) as url:
         actorkit.run(fill(url, entities, KEYS[entities]))
         return actorkit.run(measure(engine, url, entities))
 
 
 def run_load(engine: str) -> list[dict[str, Any]]:
-    with _journal(engine) as url, scratch() as directory:
+    with new_journal(engine) as url, scratch() as directory:
         actorkit.run(fill(url, 1, KEYS[1]))
         actorkit.run(archive_half(url, str(directory)))
         return actorkit.run(measure_load(engine, url))
