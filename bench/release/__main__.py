@@ -53,8 +53,8 @@ LOADS = {
     "read-3": Load("read", 3, 2_000),
 }
 SHAPES = {
-    "burst": Shape(rounds=9, size=1, idle_s=4),
-    "steady": Shape(rounds=3, size=4),
+    "burst": Shape(rounds=7, size=1, idle_s=4),
+    "steady": Shape(rounds=3, size=3),
     "light": Shape(rounds=3, size=0.1, paced_s=1.5),
 }
 SETTLE_S = 0.1
