@@ -116,3 +116,40 @@ async def test_a_store_that_is_away_is_said_to_be_once(cluster: Cluster, store: 
     assert not cluster.valid()
     store.is_away = False
     await spin_until(cluster.valid)
+
+
+@pytest.mark.verifies("P5")
+async def test_a_late_answer_counts_from_when_it_was_asked_for(cluster: Cluster, store: Store) -> None:
+    store.delays.append((0.0, 1.7))
+    await spin_until(lambda: store.asked)
+    store.is_away = True
+    await asyncio.sleep(store.asked[0] + SURELY_S - 0.01 - asyncio.get_running_loop().time())
+    assert cluster.valid()
+    await asyncio.sleep(0.02)
+    assert not cluster.valid()
+
+
+async def test_heartbeats_do_not_pile_up_behind_the_lock_of_their_row(cluster: Cluster, store: Store) -> None:
+    announce = store.announce
+    row = asyncio.Lock()
+
+    async def commit_slowly(*args: Any, **how: Any) -> Any:
+        async with row:
+            await asyncio.sleep(1.2)
+            return await announce(*args, **how)
+
+    store.announce = commit_slowly
+    store.asked.clear()
+    for _ in range(600):
+        await asyncio.sleep(0.1)
+        assert cluster.valid()
+    assert len(store.asked) <= 50
+
+
+@pytest.mark.verifies("P5")
+async def test_a_late_copy_of_the_first_heartbeat_does_not_hide_a_removal(cluster: Cluster, store: Store) -> None:
+    former = cluster.owner
+    await store.depart(former)
+    await store.announce(former, b"", joins=True)
+    await asyncio.sleep(2)
+    assert cluster.owner not in ("", former)
