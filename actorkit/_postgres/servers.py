@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -28,6 +29,8 @@ _log = structlog.get_logger("actorkit.journal")
 
 _OTHERS_S: Final = 0.25
 """The minimum time that the other hosts get to answer, once one host has answered."""
+_SETUP_TRIPS: Final = 40
+_SETUP_MAX_S: Final = 60.0
 _ASK_AGAIN_S: Final = 0.5
 """The pause before reconnecting to a host that rejected the connection. The host is tried again while another host has
 not answered, because it may be promoted to primary at any time.
@@ -75,6 +78,8 @@ class Servers:
         self._settings = settings
         self._password = password
         self._timeout_s = address.connect_timeout_s or settings.connect_timeout_s
+        self.answers_s: deque[float] = deque([0.0], maxlen=3)
+        """The durations of the last statements. The shortest is about one round trip."""
         self._seen: weakref.WeakKeyDictionary[Session, Sighting] = weakref.WeakKeyDictionary()
         self.host: Host | None = None
         """The host of the current server."""
@@ -206,6 +211,10 @@ class Servers:
         session.expect(table=seen.table, generation=seen.meta.get("generation", 0), fsync=self._fsync)
         self.on_change()
 
+    def with_latency_s(self, limit_s: float) -> float:
+        """Extend a time to cover the many round trips that open a session or prepare a statement on a slow server."""
+        return max(limit_s, min(_SETUP_TRIPS * min(self.answers_s), _SETUP_MAX_S))
+
     async def survey(self) -> None:
         """Ask the other hosts whether one of them has become writable. The current server cannot reveal that."""
 
@@ -232,7 +241,7 @@ class Servers:
         """Connect to one host and identify its server."""
         session: Session | None = None
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(self.with_latency_s(self._timeout_s)):
                 session = await open_session(self.address, host, self._password)
                 if not session.writable and not self._takes_any:
                     raise JournalUnavailable(
