@@ -7,6 +7,7 @@
 - ``pace`` and ``commits``: the quota that the event loop allows, and the quota that the journal allows.
 - ``transit``: how long a call from another node has waited on its way.
 - ``hot_entities`` and ``admission``: the same rule for the queue of one entity, and for transactions.
+- ``turns``: how handlers that become ready together are spread over turns of the loop.
 - ``background``: how work for which no call waits gives way.
 - ``retries``: the budget that keeps a client from feeding an overload.
 

@@ -6,10 +6,16 @@ So the next commit gets only as many appends as add 0.25 s to it. If 100 appends
 A distant database is slow for any number of appends, and a smaller commit would not help. So a commit's time has two
 parts. Its *latency* shows in a small commit, or in one that is half as large as the last and hardly faster. Only the
 rest counts.
+
+A latency that varies must not be taken for the effect of size. So a size that was quick enough in one of the last four
+commits stays allowed. And once the latency is long, the slowest recent heartbeat measures it too. Heartbeats alone
+prove nothing, because on SQLite they wait for large commits.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
 from math import inf
 from typing import Final, Protocol
 
@@ -42,19 +48,23 @@ class Commits(Protocol):
 class CommitLimit:
     """The room in the next commit of one writer."""
 
-    def __init__(self, writer: Commits) -> None:
+    def __init__(self, writer: Commits, heartbeat_s: Callable[[], float]) -> None:
+        """``heartbeat_s`` returns how long the node's heartbeats take."""
+        self._heartbeat_s = heartbeat_s
         self._writer = writer
         self._batches = 0
         self._appends = 0
         self._lasted_s = 0.0
         self._latency_s = 0.0
+        self._has_long_latency = False
+        self._allowed: deque[float] = deque(maxlen=4)
 
     def room(self, now_s: float) -> float:
         """Return how many more appends the next commit can take."""
         writer = self._writer
         if writer.batches != self._batches:
             self._note_commit()
-        added_s = self._lasted_s - min(self._latency_s, _LATENCY_MAX_S)
+        added_s = self._added_s()
         if added_s < max(_TARGET_S / 4, (1 - _FASTER) * self._lasted_s):
             return inf
         if not 0 <= now_s - writer.committing_since_s <= _OUTAGE_S:
@@ -63,11 +73,17 @@ class CommitLimit:
         if growth < _FASTER:
             # Only a much smaller commit shows whether the size is the cause.
             growth = min(growth, 0.5)
-        return max(max(self._appends * growth, _SMALL) - writer.queued, 0)
+        return max(max(self._appends * growth, _SMALL, *self._allowed) - writer.queued, 0)
 
     def applies_to(self, within_s: float) -> bool:
         """Return whether a call with this deadline must wait for room."""
         return not _LATENCY_MAX_S < self._latency_s < within_s / _PATIENT
+
+    def _added_s(self) -> float:
+        latency_s = self._latency_s
+        if self._has_long_latency:
+            latency_s = max(latency_s, self._heartbeat_s())
+        return self._lasted_s - min(latency_s, _LATENCY_MAX_S)
 
     def _note_commit(self) -> None:
         writer = self._writer
@@ -79,3 +95,11 @@ class CommitLimit:
         self._batches = writer.batches
         self._appends = appends
         self._lasted_s = lasted_s
+        if self._latency_s > _TARGET_S / 2:
+            self._has_long_latency = True
+        elif self._heartbeat_s() < _TARGET_S / 2:
+            self._has_long_latency = False
+        allowed = 0.0
+        if self._added_s() <= _TARGET_S:
+            allowed = appends * _TARGET_S / max(self._added_s(), _TARGET_S / 2)
+        self._allowed.append(allowed)

@@ -18,8 +18,6 @@ from actorkit.errors import Overloaded
 from actorkit.load.backlog import CALM_S, HOPELESS_SHARE, OVERLOADED_SHARE, PATIENT_SHARE, SIMILAR
 from actorkit.load.work import NewCall
 
-SLICE_S: Final = 0.02
-"""An entity that has run for this long lets other work have a turn of the loop. Its further calls wait."""
 REST_MAX_S: Final = 0.25
 LONG_QUEUE: Final = 16
 """An entity with fewer waiting calls is not overloaded, however long they wait."""

@@ -74,6 +74,7 @@ class LoadShedder(Generic[C]):
         start: Callable[[C], None],
         writers: Sequence[Commits],
         writer_of: Callable[[C], Commits | None],
+        heartbeat_s: Callable[[], float],
         waiting_max: int,
         is_on: bool,
     ) -> None:
@@ -84,7 +85,7 @@ class LoadShedder(Generic[C]):
         self._loop = loop
         self._name = name
         self._start = start
-        self._limits = {writer: CommitLimit(writer) for writer in writers}
+        self._limits = {writer: CommitLimit(writer, heartbeat_s) for writer in writers}
         self._writer_of = writer_of
         self._has_gates = False
         self._waiting_max = waiting_max
@@ -174,6 +175,10 @@ class LoadShedder(Generic[C]):
         self.waiting_calls += 1
         self._backlog.add(call, channel, begun_s=call.begun_s, within_s=within_s, extra_share=extra_share, gate=gate)
         return True
+
+    def look_at_next_call(self) -> None:
+        """Skip no more calls, because a whole stride of costly ones would stall the loop."""
+        self.countdown = 0
 
     def note_queued_work(self, lasted_s: float) -> None:
         """Count time in which an entity has handled new calls from its queue."""

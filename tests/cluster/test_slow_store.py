@@ -6,7 +6,9 @@ import pytest
 
 from actorkit import PersistentActor, Run, ShardedActor, SystemSettings, command, published, query, workflow
 from actorkit.cluster import ClusterSettings
+from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange
+from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import Fault, FaultPlan, NodeSettings, StoreSettings, World
 from tests.cluster.worlds import SHARDS, Added, Sum, cut, formed, run_until
@@ -155,3 +157,49 @@ def test_a_network_partition_is_resolved_on_a_slow_store(kind, sim_seed):
         await run_until(world, lambda: exclusions(world), "an exclusion", within_s=60)
 
     world_of(sim_seed, kind, lease_s=9).run(story)
+
+
+def stale_answers(seed):
+    """An owner loses the store and its peers while the answer to its heartbeat is on its way."""
+
+    async def story(world):
+        await formed(world)
+        await asyncio.sleep(2)
+        owner, other, third = world.nodes
+        id = next(id for id in map(str, range(100)) if owner.system.owner_of(Till, id).name == owner.name)
+        reader = world.client("reader", nodes=[owner.name]).get(Till, id)
+        assert await reader.add() == 1
+        answer = world.store._answer
+
+        def answer_late(request, result):
+            is_last = request.method == "announce" and request.connection.node == owner.name
+            if is_last:
+                request.answer_delay_s = 2.7
+            answer(request, result)
+            if is_last:
+                world.store.faults.unreachable[owner.name] = False
+                cut(world, [owner.name], [other.name, third.name])
+
+        world.store._answer = answer_late
+        await run_until(world, lambda: world.store.faults.unreachable, "a heartbeat", within_s=2)
+        writer = world.client("writer", nodes=[other.name]).get(Till, id)
+        assert await writer.add.options(deadline_s=20)() == 2
+        try:
+            return [await reader.count()]
+        except CallError:
+            return []
+
+    return World(seed, NodeSettings(entities=[Till], shards=SHARDS), nodes=3).run(story)
+
+
+@pytest.mark.verifies("P5")
+def test_a_late_answer_does_not_let_a_former_owner_answer(sim_seed):
+    assert stale_answers(sim_seed) == []
+
+
+@pytest.mark.mutation
+@pytest.mark.thorough
+def test_a_lease_that_counts_from_the_answer_is_caught(sim_seed, monkeypatch):
+    renew = Cluster._renew_lease
+    monkeypatch.setattr(Cluster, "_renew_lease", lambda self, sent_s: renew(self, self._clock.lease_s()))
+    assert stale_answers(sim_seed) == [1]

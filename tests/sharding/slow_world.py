@@ -72,12 +72,12 @@ class Diary(PersistentActor[Lines, Noted], name="slow-diary"):
         return self.state.count
 
 
-def run(story, *, nodes=1, settings=SystemSettings(), partitions=1, more_entities=()):  # noqa: B008
+def run(story, *, nodes=1, settings=SystemSettings(), partitions=1, more_entities=(), seed=1):  # noqa: B008
     """Run ``story(world)`` once all nodes are ready, and return its result."""
     cpu = CpuSettings(turn_s=0.000_01, callback_s=0.000_01)
     entities = (Quote, Diary, *more_entities)
     node = NodeSettings(entities=entities, system=settings, cpu=cpu, restart_s=(1_000, 1_000))
-    world = World(1, node, nodes=nodes, store=StoreSettings(partitions=partitions), time_max_s=300)
+    world = World(seed, node, nodes=nodes, store=StoreSettings(partitions=partitions), time_max_s=300)
 
     async def main(world):
         await asyncio.sleep(3)

@@ -15,6 +15,7 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu
 from actorkit.testing.simulation.store import StoreConnection
 from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
+from tests.support.tiers import slow_after
 
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=60), remoting=RemotingSettings(idle_timeout_s=60))
 
@@ -287,6 +288,26 @@ def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
         return await load
 
     assert set(names(run(story))) == {"answered"}
+
+
+@pytest.mark.parametrize("seed", slow_after(0, range(8), long_after=1))
+@pytest.mark.parametrize("span_s", [(0.8, 1.2), (0.0, 1.0), (0.2, 1.4)])
+@pytest.mark.thorough
+def test_commit_times_that_vary_cause_no_refusal(span_s, seed):
+    async def call(system, number):
+        await system.get(Quote, str(number % 20)).price_quickly()
+
+    async def story(world):
+        (node,) = world.nodes
+        load = asyncio.ensure_future(offer(world, node, call, rate=300, seconds=12))
+        await asyncio.sleep(1)
+        # The first slow commit meets only a part of the delay, so it shows too short a latency.
+        world.store.faults.latency_s = (0.4, 0.4)
+        await asyncio.sleep(0.2)
+        world.store.faults.latency_s = span_s
+        return await load
+
+    assert set(names(run(story, seed=seed))) == {"answered"}
 
 
 @pytest.mark.verifies("P9")
