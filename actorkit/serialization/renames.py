@@ -6,7 +6,7 @@ value would then be read as the default. The other schemas in the journal show w
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import product
 from typing import Any, NamedTuple
 
@@ -22,7 +22,7 @@ class Rename(NamedTuple):
     gained: str
     """The dotted path of the added field."""
     is_new: bool
-    """False if an earlier release has stored records with this change, or with the removal alone."""
+    """False if an earlier release has made this change, or the removal alone."""
 
 
 class _Stored(NamedTuple):
@@ -32,8 +32,11 @@ class _Stored(NamedTuple):
     path: str
 
 
-def possible_renames(cls: Any, releases: Mapping[str, int]) -> Iterator[Rename]:
-    """Compare a class with its stored schemas. ``releases`` maps each to the number of the release that stored it."""
+def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[[str, int], bool]) -> Iterator[Rename]:
+    """Compare a class with its stored schemas. ``releases`` maps each to the number of the release that stored it.
+
+    ``note_loss`` gets each lost field's path and that number, and returns whether the loss is an earlier one.
+    """
     own = SchemaBuilder(cls)
     histories: dict[int, list[_Stored]] = {}
     for encoded, release in releases.items():
@@ -42,15 +45,18 @@ def possible_renames(cls: Any, releases: Mapping[str, int]) -> Iterator[Rename]:
             histories.setdefault(number, []).append(_Stored(schema[stored_number], schema, release, path))
     for number, history in histories.items():
         for stored in history:
-            yield from _renames(own, number, stored, history)
+            for lost in sorted(stored.record.fields.keys() - own.schema[number].fields.keys()):
+                is_earlier = note_loss(joined(stored.path, lost), stored.release)
+                for rename in _renames(own, number, lost, stored, history):
+                    yield rename._replace(is_new=rename.is_new and not is_earlier)
 
 
-def _renames(own: SchemaBuilder, number: int, stored: _Stored, history: list[_Stored]) -> Iterator[Rename]:
+def _renames(own: SchemaBuilder, number: int, lost: str, stored: _Stored, history: list[_Stored]) -> Iterator[Rename]:
     record = own.schema[number]
     before = stored.record.fields
     ever = [each.record.fields.keys() for each in history]
     later = [each.record.fields.keys() for each in history if each.release > stored.release]
-    for lost, gained in product(sorted(before.keys() - record.fields.keys()), record.added):
+    for gained in record.added:
         if lost in own.unrelated.get((number, gained), ()):
             continue
         if any(lost in names and gained in names for names in ever):

@@ -1,6 +1,7 @@
 """Records are stored, and then their classes are edited. No stored value changes in silence."""
 
 import random
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Literal
@@ -12,6 +13,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Event, PersistentActor, State, StateActor, added, applies, command, field, query
 from actorkit.errors import EventMismatch
 from actorkit.persistence.checks import known_schemas
+from actorkit.persistence.checks.releases import Releases
 from actorkit.serialization.renames import possible_renames
 from actorkit.serialization.schemas import encode_schema, schema_of
 
@@ -97,6 +99,15 @@ def url(tmp_path):
     return f"sqlite:///{tmp_path}/journal.db"
 
 
+@contextmanager
+def before_the_check(monkeypatch):
+    """Start programs as release 0.6.0 does."""
+    with monkeypatch.context() as patch:
+        patch.setattr(known_schemas, "possible_renames", lambda *_: ())
+        patch.setattr(Releases, "missing_entry", lambda _, prefix: prefix)
+        yield
+
+
 async def deploy(url, *specs, writes=True):
     """Run a release, and return the number of its warnings of a rename."""
     cls = entity_of(specs)
@@ -139,14 +150,39 @@ class TestDeploys:
         assert await deploy(url, Spec("note")) == 1
         assert await deploy(url, Spec("note")) == 0
 
+    async def test_the_removal_counts_although_no_event_was_stored_with_it(self, url):
+        await deploy(url, Spec("ccy"))
+        await deploy(url, writes=False)
+        assert await deploy(url, Spec("note")) == 1
+
+    async def test_another_release_in_between_excuses_no_rename(self, url, monkeypatch):
+        with before_the_check(monkeypatch):
+            await deploy(url, Spec("ccy"))
+            await deploy(url, Spec("ccy"), Spec("count", int), writes=False)
+        await deploy(url, Spec("ccy"), Spec("count", int), writes=False)
+        with pytest.raises(EventMismatch):
+            await deploy(url, Spec("currency"))
+
+    async def test_an_earlier_rename_starts_if_the_upgrade_changes_more(self, url, monkeypatch):
+        with before_the_check(monkeypatch):
+            await deploy(url, Spec("ccy"))
+            await deploy(url, Spec("currency"), writes=False)
+        for other in ("count", "size"):
+            assert await deploy(url, Spec("currency"), Spec(other, int), writes=False) == 1
+
+    async def test_a_rename_in_the_upgrade_itself_is_refused(self, url, monkeypatch):
+        with before_the_check(monkeypatch):
+            await deploy(url, Spec("ccy"))
+        with pytest.raises(EventMismatch):
+            await deploy(url, Spec("currency"))
+
     async def test_fields_that_were_stored_together_are_unrelated(self, url):
         for names in (["ccy"], ["ccy", "note"], ["note"]):
             assert await deploy(url, *map(Spec, names)) == 0
 
     @pytest.mark.parametrize("writes", [False, True])
     async def test_a_change_from_before_the_check_still_starts(self, url, monkeypatch, writes):
-        with monkeypatch.context() as patch:
-            patch.setattr(known_schemas, "possible_renames", lambda *_: ())
+        with before_the_check(monkeypatch):
             await deploy(url, Spec("ccy"))
             await deploy(url, Spec("currency"), writes=writes)
         assert await deploy(url, Spec("currency")) == 1
@@ -171,7 +207,7 @@ class TestDeploys:
 def test_only_a_type_that_could_hold_the_values_is_suspect(before, after, is_suspect):
     stored = encode_schema(schema_of(record_of(Event, [("old", before, field())])))
     cls = record_of(Event, [("new", after, added(default=None))])
-    assert any(possible_renames(cls, {stored: 1})) == is_suspect
+    assert any(possible_renames(cls, {stored: 1}, lambda *_: False)) == is_suspect
 
 
 def edited(specs, edit, rng, number):
