@@ -239,7 +239,7 @@ class _Worker:
 
         try:
             await replay(HistoryReader(self._store, stream, summary), start)
-            ending = executions[0].ending
+            ending = executions[-1].ending
             return located_error_text(ending.error) if isinstance(ending, Failed) else ""
         except NonDeterminismError as error:
             return str(error)

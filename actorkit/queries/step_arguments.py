@@ -83,16 +83,16 @@ async def step_arguments(
             execution.close()
 
     class Reader(HistoryReader):
-        async def reading_ahead(self, calls: RecordedCalls) -> AsyncGenerator[StepOutcome]:
+        async def outcomes(self) -> AsyncGenerator[StepOutcome]:
             # ``replay`` reads one outcome ahead, so this resumes just before each delivery.
-            async with aclosing(super().reading_ahead(calls)) as outcomes:
+            async with aclosing(super().outcomes()) as outcomes:
                 async for outcome in outcomes:
                     yield outcome
-                    collect(executions[0])
+                    collect(executions[-1])
 
     try:
         await replay(Reader(store, str(run), summary_of(timeline.state, timeline.version)), start)
-        steps = (step for step in executions[0].open.values() if with_open and not step.is_abandoned)
+        steps = (step for step in executions[-1].open.values() if with_open and not step.is_abandoned)
         found.open = {step.key: given for step in islice(steps, _OPEN_MAX) if (given := _of_step(step))}
     except (NonDeterminismError, JournalError) as error:
         found.problem = f"The replay with this console's code failed. {error}"

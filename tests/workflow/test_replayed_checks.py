@@ -6,12 +6,11 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 import pytest
-from pydantic import AfterValidator, FutureDatetime
+from pydantic import AfterValidator, Field, FutureDatetime
 
-from actorkit import ActorSystem, Request, Run, State, StateActor, command, step, workflow
+from actorkit import ActorSystem, Request, Run, State, StateActor, command, publish, step, workflow
 from actorkit.errors import InvalidValue
 from actorkit.serialization.checks import checks_of, despite
-from actorkit.workflow.replaying import replay
 
 CALENDAR = {"today": 0}
 
@@ -113,7 +112,6 @@ async def replayed(tmp_path, monkeypatch, kind, is_parallel):
 
 
 async def test_recorded_steps_pass_while_refused_and_new_ones_do_not(tmp_path, monkeypatch):
-    monkeypatch.setattr(replay, "_AHEAD_MAX_BYTES", 1)
     assert await replayed(tmp_path, monkeypatch, "step", False) == [3, None, 5, 7, 3, None]
 
 
@@ -121,6 +119,89 @@ async def test_recorded_steps_pass_while_refused_and_new_ones_do_not(tmp_path, m
 @pytest.mark.parametrize("kind", ["step", "entity", "child", "job", "request", "signal"])
 async def test_the_same_holds_for_parallel_calls_of_each_kind(tmp_path, monkeypatch, kind):
     assert await replayed(tmp_path, monkeypatch, kind, True) == [3, None, 5, 7, 3, None]
+
+
+@step
+async def label(text: Annotated[str, Field(max_length=3), AfterValidator(str.strip)]) -> None: ...
+
+
+@workflow(name="replayed.guest")
+async def guest(run: Run, day: Day) -> None:
+    await run.wait(Stay)
+
+
+@workflow(name="replayed.trip")
+async def trip(run: Run, kind: str) -> None:
+    room = run.get(Room, "a")
+
+    async def reserve(day):
+        await run.atomically(room.hold(Stay(day)), run.get(Room, "b").hold(Stay(day)))
+
+    publish("begun")
+    async with run.receive(Extend) as request:
+        try:
+            if kind == "transaction":
+                await reserve(1)
+            elif kind == "undo":
+                await run.do(hold_until(1), undo=room.hold(Stay(1)))
+            elif kind == "start":
+                await run.get(guest, "g").signal(Stay(1), start=run.get(guest, "g").start(1))
+            elif kind == "beside an invalid one":
+                await asyncio.gather(reserve(1), reserve(-1), return_exceptions=True)
+            else:
+                await label(" tea ")
+        except InvalidValue:
+            publish("refused")
+            if kind != "corrected":
+                request.reply(0)
+                raise
+            await label("tea")
+        await run.wait(Stay)
+        request.reply(7)
+    publish("ended")
+
+
+async def phase_of(run, *phases):
+    async with asyncio.timeout(20):
+        while (status := await run.status()).phase not in phases:
+            await asyncio.sleep(0)
+    return status.phase
+
+
+async def interrupted_trip(url, kind):
+    async with ActorSystem(url, shards=1) as system:
+        run = system.get(trip, "t")
+        asking = asyncio.ensure_future(run.ask(Extend(500), start=run.start(kind), idempotency_key="k"))
+        await phase_of(run, "waiting")
+        asking.cancel()
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # The discarded replay fails before `run.do`.
+@pytest.mark.parametrize("kind", ["transaction", "undo", "start", "corrected"])
+async def test_a_replay_takes_the_first_path_and_shows_no_other(tmp_path, monkeypatch, kind):
+    url = f"sqlite:///{tmp_path}/runs.db"
+    await interrupted_trip(url, kind)
+    monkeypatch.setitem(CALENDAR, "today", 100)
+    async with ActorSystem(url, shards=1) as system:
+        run = system.get(trip, "t")
+        await run.signal(Stay(500))
+        assert await phase_of(run, "done", "held") == "done"
+        assert await run.ask(Extend(500), start=run.start(kind), idempotency_key="k") == 7
+        expected = ["begun", "ended"]
+        if kind == "corrected":
+            expected.insert(1, "refused")
+        assert [part.value async for part in run.parts()] == expected
+
+
+@pytest.mark.thorough
+async def test_a_call_that_was_always_invalid_is_never_sent(tmp_path, monkeypatch):
+    url = f"sqlite:///{tmp_path}/runs.db"
+    await interrupted_trip(url, "beside an invalid one")
+    monkeypatch.setitem(CALENDAR, "today", 100)
+    async with ActorSystem(url, shards=1) as system:
+        await system.get(trip, "t").signal(Stay(500))
+        assert await phase_of(system.get(trip, "t"), "done", "held") == "held"
 
 
 def test_a_validator_converts_after_a_constraint_that_no_longer_holds():
