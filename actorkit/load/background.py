@@ -24,10 +24,10 @@ _PAUSE_PER_WORK: Final = 4.0
 _PAUSE_MAX_S: Final = 5.0
 
 
-async def give_way(worked_s: float) -> None:
+async def give_way(worked_s: float, pause_per_work: float = _PAUSE_PER_WORK) -> None:
     """Pause after a piece of work that has lasted ``worked_s``."""
     loop = asyncio.get_running_loop()
-    until_s = loop.time() + min(_PAUSE_PER_WORK * worked_s, _PAUSE_MAX_S)
+    until_s = loop.time() + min(pause_per_work * worked_s, _PAUSE_MAX_S)
     pause_s = _PAUSE_MIN_S
     while True:
         due_s = loop.time() + pause_s
@@ -43,16 +43,19 @@ async def give_way(worked_s: float) -> None:
 class _Work:
     slice_began_s: float
     is_awaited: Callable[[], bool]
+    pause_per_work: float
 
 
 _work: Final[ContextVar[_Work | None]] = ContextVar("actorkit.giving_way", default=None)
 
 
 @contextmanager
-def giving_way(is_awaited: Callable[[], bool] = lambda: False) -> Generator[None]:
+def giving_way(
+    is_awaited: Callable[[], bool] = lambda: False, *, pause_per_work: float = _PAUSE_PER_WORK
+) -> Generator[None]:
     """Make ``end_slice`` pause within the block, unless a call waits for the work by then."""
     before = _work.get()
-    _work.set(_Work(asyncio.get_running_loop().time(), is_awaited))
+    _work.set(_Work(asyncio.get_running_loop().time(), is_awaited, pause_per_work))
     try:
         yield
     finally:
@@ -72,5 +75,5 @@ async def end_slice() -> None:
         await asyncio.sleep(0)
         return
     loop = asyncio.get_running_loop()
-    await give_way(loop.time() - work.slice_began_s)
+    await give_way(loop.time() - work.slice_began_s, work.pause_per_work)
     work.slice_began_s = loop.time()
