@@ -8,7 +8,7 @@ import pytest
 
 from tests.compatibility.history import PROJECT, unpack_release
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(20)]
 
 PROGRAM = """
 import asyncio
@@ -64,7 +64,10 @@ def test_the_upgrade_keeps_the_snapshots(tmp_path):
         output = subprocess.check_output([sys.executable, "app.py"], cwd=tmp_path, env=environment, text=True)
         return output.splitlines()[-1].split()
 
-    _, released_identity = run(unpack_release("0.6.0", tmp_path / "release"))
+    release = unpack_release("0.6.0", tmp_path / "release")
+    _, released_identity = run(release)
     ignored, identity = run(PROJECT)
     assert ignored == "0"
     assert identity == released_identity
+    ignored, _ = run(release)
+    assert ignored == "1", "after a rollback, only the new snapshot of WithModel is unusable"

@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import queue
+from functools import cache
 from random import Random
 
 import pytest
@@ -10,7 +12,7 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, published, query
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.recovering import snapshot_audit
+from actorkit.persistence.recovering import first_replays, snapshot_audit
 from actorkit.persistence.settings import PersistenceSettings
 from tests.support.waiting import until
 
@@ -21,13 +23,30 @@ LARGE = 6_000
 APPLIED = logging.Filter()
 """Holds the count. No identity looks into the objects of ``logging``."""
 TARIFF = {"fee": 0}
+FEES = {"day": 0}
+OUTSIDE = queue.Queue()
+"""A library's object, whose contents no identity sees."""
+
+
+@cache
+def get_tariff():
+    return {"fee": 0}
+
+
+LATE_SETTINGS = {
+    "a variable": (lambda: TARIFF["fee"], lambda patch: patch.setitem(TARIFF, "fee", 5)),
+    "a table": (lambda: sum(FEES.values()), lambda patch: patch.setitem(FEES, "night", 5)),
+    "a library's object": (lambda: OUTSIDE.maxsize, lambda patch: patch.setattr(OUTSIDE, "maxsize", 5)),
+    "a cached getter": (lambda: get_tariff()["fee"], lambda patch: patch.setitem(get_tariff(), "fee", 5)),
+}
+"""How a state reads its fee, and how the program sets that fee to 5."""
 
 
 class Posted(Event, name="replayed-posted"):
     pass
 
 
-def release(rate, *, has_view=True, check=lambda state: None):
+def release(rate, *, has_view=True, check=lambda state: None, fee=lambda: 0):
     class Entries(State):
         amounts: list[int] = field(default_factory=list)
 
@@ -37,7 +56,7 @@ def release(rate, *, has_view=True, check=lambda state: None):
         @applies(Posted)
         def posted(self, event: Posted) -> None:
             APPLIED.events += 1
-            self.amounts.append(rate + TARIFF["fee"])
+            self.amounts.append(rate + fee())
 
     class Ledger(PersistentActor[Entries, Posted], name="replayed-ledger"):
         @command
@@ -87,8 +106,8 @@ class Service:
             await asyncio.sleep(2)
         return ledger
 
-    def replay(self, cls):
-        return self.system.region.services.replays.recover(cls.entity_type, STREAM, page_events=500)
+    def replay(self, cls, stream=STREAM):
+        return self.system.region.services.replays.recover(cls.entity_type, stream, page_events=500)
 
 
 @pytest.fixture
@@ -225,22 +244,50 @@ async def test_no_snapshot_outlives_a_deletion_by_the_owner(service, monkeypatch
 
 
 @pytest.mark.thorough
-async def test_a_replay_is_not_kept_if_the_program_has_set_a_value_meanwhile(service, monkeypatch):
+@pytest.mark.parametrize("setting", LATE_SETTINGS)
+async def test_a_replay_is_not_kept_if_the_program_has_set_a_value_meanwhile(service, monkeypatch, setting):
+    fee, load = LATE_SETTINGS[setting]
     await service.deploy(release(1), LARGE, 1)
-    ledger = await service.deploy(release(2))
+    ledger = await service.deploy(release(2, fee=fee))
     await until(lambda: APPLIED.events)
     assert APPLIED.events < LARGE
-    monkeypatch.setitem(TARIFF, "fee", 5)
+    load(monkeypatch)
     assert await ledger.total() == 7 * (LARGE + 1)
 
 
 @pytest.mark.thorough
-async def test_no_call_uses_a_replay_from_before_the_program_has_set_its_values(service, monkeypatch):
-    new = release(2)
-    await service.deploy(release(1), SMALL, 1)
-    ledger = await service.deploy(new)
+@pytest.mark.parametrize("starts", [1, 2])
+@pytest.mark.parametrize("setting", LATE_SETTINGS)
+async def test_no_call_uses_a_replay_from_before_the_program_has_set_its_values(service, monkeypatch, setting, starts):
+    fee, load = LATE_SETTINGS[setting]
+    new = release(2, fee=fee)
+    ledger = await service.deploy(release(1), SMALL, 1)
+    for _ in range(starts):
+        ledger = await service.deploy(new)
     await asyncio.sleep(2)
-    monkeypatch.setitem(TARIFF, "fee", 5)
+    load(monkeypatch)
     assert await ledger.total() == 7 * (SMALL + 1)
     await asyncio.sleep(5)
     assert service.system.view(new.shown).get("a").value == 7 * (SMALL + 1)
+    ledger = await service.deploy(new)
+    assert await ledger.total() == 7 * (SMALL + 1)
+    assert APPLIED.events <= 10
+
+
+@pytest.mark.thorough
+async def test_a_node_that_has_stored_many_replays_stores_only_long_ones(service, monkeypatch):
+    monkeypatch.setattr(first_replays, "_ATTEMPTS_MAX", 1)
+    monkeypatch.setattr(first_replays, "_LONG_EVENTS", 2 * SMALL)
+    old = release(1, has_view=False)
+    new = release(2, has_view=False)
+    events = {"first": SMALL, "short": SMALL, "long": 2 * SMALL}
+    await service.deploy(old)
+    for id, times in events.items():
+        await service.system.get(old, id).post(times)
+    await service.deploy(new)
+    counts = {}
+    for id in events:
+        stream = f"replayed-ledger/{id}"
+        await service.replay(new, stream)
+        counts[id] = len(await service.journal.load_snapshots(stream))
+    assert counts == {"first": 2, "short": 1, "long": 2}
