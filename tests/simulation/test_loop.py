@@ -108,7 +108,8 @@ def test_waiting_for_what_never_comes_says_who_waits_where(loop: SimulatedLoop) 
         loop.run_until_complete(main())
 
 
-def test_closing_discards_the_tasks_that_cleanup_code_creates(loop: SimulatedLoop) -> None:
+@pytest.mark.parametrize("create", [asyncio.create_task, asyncio.Task])
+def test_closing_discards_the_tasks_that_cleanup_code_creates(loop: SimulatedLoop, create) -> None:
     """Their coroutines would otherwise warn that they were never awaited."""
     late, tasks = asyncio.sleep(1), []
 
@@ -116,7 +117,7 @@ def test_closing_discards_the_tasks_that_cleanup_code_creates(loop: SimulatedLoo
         try:
             await asyncio.sleep(3600)
         finally:
-            tasks.append(loop.create_task(late))
+            tasks.append(create(late))
 
     tasks.append(loop.create_task(serve()))
     loop.run_until_complete(asyncio.sleep(1))
