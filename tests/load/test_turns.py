@@ -55,6 +55,15 @@ class Pricer(ShardedActor):
     async def think(self) -> None:
         spend_cpu(COST_S)
 
+    @command
+    async def think_and_wait(self) -> None:
+        spend_cpu(COST_S)
+        await asyncio.sleep(0.001)
+
+    @command
+    def compute(self, cost_s: float) -> None:
+        spend_cpu(cost_s)
+
 
 @workflow
 async def reprice_in_a_run(run: Run) -> None:
@@ -104,6 +113,22 @@ async def one_sharded_actor(system):
     await sharded_actors(system, ["one"] * COUNT)
 
 
+async def handlers_that_await(system):
+    await asyncio.gather(*[system.get(Pricer, id).think_and_wait.options(deadline_s=120).begin() for id in IDS])
+
+
+async def handlers_that_are_not_async(system):
+    for cost_s in (0.0, COST_S):
+        await asyncio.gather(*[system.get(Pricer, id).compute.options(deadline_s=120).begin(cost_s) for id in IDS])
+
+
+async def urgent_calls_to_waiting_actors(system):
+    batch = asyncio.ensure_future(sharded_actors(system, IDS[:120]))
+    await asyncio.sleep(0.3)
+    await asyncio.gather(*[system.get(Pricer, id).compute.options(deadline_s=1).begin(0.0) for id in IDS[:120:10]])
+    await batch
+
+
 async def longest_stall_s(work):
     now_s = asyncio.get_running_loop().time
     working = asyncio.ensure_future(work)
@@ -130,6 +155,9 @@ MORE_BATCHES = [
     steps,
     sharded_actors,
     one_sharded_actor,
+    handlers_that_await,
+    handlers_that_are_not_async,
+    urgent_calls_to_waiting_actors,
 ]
 
 
