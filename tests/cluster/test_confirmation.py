@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,6 +15,7 @@ from structlog.testing import capture_logs
 from actorkit._util.clock import SystemRandomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.cluster.tasks import ClusterTask
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
@@ -153,3 +155,30 @@ async def test_a_late_copy_of_the_first_heartbeat_does_not_hide_a_removal(cluste
     await store.announce(former, b"", joins=True)
     await asyncio.sleep(2)
     assert cluster.owner not in ("", former)
+
+
+async def test_a_task_reads_the_claims_of_others_after_its_own_is_stored(cluster: Cluster, store: Store) -> None:
+    """Two nodes that read before their claims are stored would both run the task."""
+    events = []
+    announce = store.announce
+
+    async def record_claims(member: str, record: bytes, **how: Any) -> Any:
+        is_claim = b"starting" in record
+        if is_claim:
+            events.append("sent")
+        answer = await announce(member, record, **how)
+        if is_claim:
+            events.append("stored")
+        return answer
+
+    async def task(fence: int) -> None:
+        events.append("started")
+
+    store.announce = record_claims
+    store.asked.clear()
+    store.delays.extend([(0.0, 1.5), (0.0, 0.6)])
+    await spin_until(lambda: len(store.asked) == 2)
+    running = ClusterTask(cluster, store, LoopClock(), "task", partial(task))
+    await spin_until(lambda: "started" in events)
+    await running.stop()
+    assert events[:4] == ["sent", "stored", "sent", "stored"]

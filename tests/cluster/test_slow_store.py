@@ -12,6 +12,7 @@ from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import Fault, FaultPlan, NodeSettings, StoreSettings, World
 from tests.cluster.worlds import SHARDS, Added, Sum, cut, formed, run_until
+from tests.simulation.pool_world import ClientMachine
 
 SLOW_FROM_S = 3
 IDS = [f"t{number}" for number in range(8)]
@@ -157,6 +158,27 @@ def test_a_network_partition_is_resolved_on_a_slow_store(kind, sim_seed):
         await run_until(world, lambda: exclusions(world), "an exclusion", within_s=60)
 
     world_of(sim_seed, kind, lease_s=9).run(story)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("starts_s", [0, 20])
+def test_a_client_with_default_settings_bears_the_latency_that_the_nodes_do(starts_s, sim_seed):
+    async def story(world):
+        await asyncio.sleep(starts_s)
+        settings = NodeSettings(entities=[Till], shards=SHARDS)
+        client = ClientMachine("web", settings, sim_seed, world.store, world.network, world.trace, [])
+        client.start()
+        await run_until(world, lambda: is_ready(client), "ready", within_s=90)
+        for _ in range(30):
+            await asyncio.sleep(1)
+            assert client.system.ready is None
+
+        async def add():
+            return await client.system.get(Till, "t").add.options(deadline_s=30)()
+
+        assert await world.spawn(client.process, add(), name="add") == 1
+
+    world_of(sim_seed, "slow_store", lease_s=12).run(story)
 
 
 def stale_answers(seed):
