@@ -32,3 +32,11 @@ def test_a_pause_of_the_process_does_not_stop_the_watching():
     allowance = WatchTime().allowance(0)
     allowance.spend(60, now_s=60)
     assert allowance.rest_s(60) == 0
+
+
+def test_a_rest_ends_within_a_second_of_a_costly_burst():
+    time = WatchTime()
+    for caller in range(8):
+        time.note_call(caller, 0)
+        time.allowance(0).spend(0.02, 0)
+    assert time.allowance(0).rest_s(0) == 1
