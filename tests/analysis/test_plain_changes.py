@@ -4,10 +4,11 @@ import linecache
 from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from heapq import heappush
-from typing import Annotated
+from typing import Annotated, Any, Generic, TypedDict, TypeVar
 
 import pytest
 from pydantic import BaseModel
+from typing_extensions import TypeAliasType
 
 from actorkit import State, field
 from actorkit.analysis.plain_changes import find_plain_change
@@ -23,12 +24,33 @@ class Money:
         return Money(self.cents + cents)
 
 
+Tree = TypeAliasType("Tree", "dict[str, Tree]")
+
+
 class Line(BaseModel):
+    tree: Tree = {}
     count: int = 0
     notes: list[str] = []
 
 
+T = TypeVar("T")
+
+
+@dataclass
+class Box(Generic[T]):
+    content: T
+
+
+class Address(TypedDict):
+    streets: list[str]
+
+
 class Order(State):
+    box: Box[Line] | None = None
+    address: Address | None = None
+    sent: tuple[Line, ...] = ()
+    title: str | list[str] = ""
+    extra: dict[str, Any] = field(default_factory=dict)
     total: Money = Money()
     codes: Annotated[list[str], "sorted"] | None = None
     tags: set[str] = field(default_factory=set)
@@ -39,9 +61,9 @@ class Order(State):
     _memo: dict[str, int] = field(default_factory=dict)
 
 
-def change_in(body, folder):
+def change_in(body, folder, actor="self"):
     path = folder / "handler.py"
-    path.write_text(f"def handler(self, key):\n    {body}\n")
+    path.write_text(f"def handler({actor}, key):\n    {body}\n")
     linecache.checkcache(str(path))
     namespace = {"heappush": heappush}
     exec(compile(path.read_text(), path, "exec"), namespace)
@@ -70,12 +92,33 @@ def change_in(body, folder):
         "for line in self.state.recent: line.count = 0",
         "for line in self.state.lines.values(): line.count = 0",
         "for _, line in self.state.lines.items(): line.count = 0",
+        "codes = self.state.codes; codes += [key]",
+        "tags = self.state.tags; tags |= {key}",
+        "codes = self.state.codes or []; codes.append(key)",
+        "one, other = self.state.lines[key], key; one.count -= 1",
+        "line = self.state.recent[0]; line = self.state.recent[1]; line.count = 0",
+        "line = self.state.recent[0]; sum(line for line in key); line.count = 0",
+        "line = None\n    for each in self.state.recent: line = each\n    line.count = 0",
+        "for _, line in enumerate(self.state.recent): line.count = 0",
+        "for _, line in sorted(self.state.lines.items()): line.count = 0",
+        "for line in self.state.sent[1:]: line.count = 0",
+        "line = next((each for each in self.state.recent if each.count), None); line.count = 0",
+        "min(self.state.recent, key=key).count = 0",
+        "[line.notes.clear() for line in self.state.recent]",
+        "self.state.lines[key].tree[key][key] = {}",
+        "self.state.box.content.count = 0",
+        "self.state.address['streets'].append(key)",
+        "self.state.extra[key][key][key] = 1",
     ],
 )
 def test_a_plain_change_is_found(body, tmp_path):
     found = change_in(body, tmp_path)
     assert found
     assert found in body
+
+
+def test_self_may_have_another_name(tmp_path):
+    assert change_in("this.state.total = key", tmp_path, actor="this") == "this.state.total"
 
 
 @pytest.mark.parametrize(
@@ -93,6 +136,18 @@ def test_a_plain_change_is_found(body, tmp_path):
         "codes = self.state.codes.copy(); codes.sort()",
         "codes = self.state.codes; codes = list(codes); codes.sort()",
         "count = self.state.counts[key]; count += 1",
+        "title = self.state.title; title += key",
+        "sent = self.state.sent; sent += key",
+        "codes = sorted(self.state.codes); codes += [key]",
+        "codes = []\n    if key: codes = self.state.codes\n    else: codes.append(key)",
+        "codes = self.state.codes\n    if key: codes = key\n    if key: codes.sort()",
+        "codes = self.state.codes; key(lambda codes: codes.sort())",
+        "codes = self.state.codes\n    match key:\n        case [codes]: codes.sort()",
+        "lines = list(self.state.recent); lines[0] = key; lines[0].count = 0",
+        "lines = list(self.state.recent); lines.append(key); lines[-1].count = 0",
+        "for line in [each.model_copy() for each in self.state.recent]: line.count = 0",
+        "self.state.extra[key].add(1)",
+        "class Draft:\n        def clear(self): self.state.total = 0",
     ],
 )
 def test_correct_code_is_not(body, tmp_path):
