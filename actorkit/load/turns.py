@@ -69,13 +69,6 @@ class Turns:
         self.waiting[owner] = place
         heappush(self._heap, place)
 
-    async def room(self, within_s: float) -> None:
-        """Like ``wait``, for a task."""
-        while self.is_full:
-            resumed = asyncio.Event()
-            self.wait(resumed, resumed.set, within_s)
-            await resumed.wait()
-
     def _next_turn(self) -> None:
         self._spent_s = 0.0
         self.is_full = False

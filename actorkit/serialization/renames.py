@@ -1,4 +1,4 @@
-"""Finds the ``added`` fields that may be stored fields under a new name.
+"""Finds the ``added`` fields that may be stored fields under a new name, and those whose default is in use.
 
 A record may lose a field, and it may gain an ``added`` one. But a rename looks like both at once, and every stored
 value would then be read as the default. The other schemas in the journal show whether the change is a new one.
@@ -6,13 +6,22 @@ value would then be read as the default. The other schemas in the journal show w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import product
 from typing import Any, NamedTuple
 
 import msgspec
 
-from actorkit.serialization.schemas import ALSO_READS, Comparison, Record, Schema, SchemaBuilder, Type, joined
+from actorkit.serialization.schemas import (
+    ALSO_READS,
+    Comparison,
+    Record,
+    Schema,
+    SchemaBuilder,
+    Type,
+    joined,
+    schema_of,
+)
 
 
 class Rename(NamedTuple):
@@ -49,6 +58,22 @@ def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[
                 is_earlier = note_loss(joined(stored.path, lost), stored.release)
                 for rename in _renames(own, number, lost, stored, history):
                     yield rename._replace(is_new=rename.is_new and not is_earlier)
+
+
+def defaults_in_use(cls: Any, stored: Iterable[str]) -> dict[str, str]:
+    """Map the path of each ``added`` field that one of the stored schemas lacks to its encoded default."""
+    own = schema_of(cls)
+    # A factory such as `uuid4` gives another default each time, which is no edit.
+    again = schema_of(cls)
+    defaults: dict[str, str] = {}
+    for encoded in stored:
+        schema = msgspec.json.decode(encoded, type=Schema)
+        for (number, stored_number), path in Comparison(own, schema).paired_records().items():
+            for name in own[number].added:
+                default = own[number].defaults.get(name, "")
+                if name not in schema[stored_number].fields and default == again[number].defaults.get(name):
+                    defaults[joined(path, name)] = default
+    return defaults
 
 
 def _renames(own: SchemaBuilder, number: int, lost: str, stored: _Stored, history: list[_Stored]) -> Iterator[Rename]:

@@ -1,10 +1,11 @@
 """Records are stored, and then their classes are edited. No stored value changes in silence."""
 
 import random
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Literal
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, StateActor, add
 from actorkit.errors import EventMismatch
 from actorkit.persistence.checks import known_schemas
 from actorkit.persistence.checks.releases import Releases
-from actorkit.serialization.renames import possible_renames
+from actorkit.serialization.renames import defaults_in_use, possible_renames
 from actorkit.serialization.schemas import encode_schema, schema_of
 
 
@@ -116,6 +117,29 @@ async def deploy(url, *specs, writes=True):
             if writes:
                 await system.get(cls, "a").put({each.name: each.type(7) for each in specs})
     return sum(each["event"] == "schema.possible_rename" for each in logs)
+
+
+@asynccontextmanager
+async def started(url, cls):
+    """Yield a system, and the fields whose changed defaults it has reported."""
+    with capture_logs() as logs:
+        async with ActorSystem(url, shards=1, entities=[cls]) as system:
+            paths = [each["field"] for each in logs if each["event"] == "schema.default_changed"]
+            yield system, {path.rpartition(".")[2] for path in paths}
+
+
+async def test_a_changed_default_is_reported_while_stored_events_rely_on_it(url):
+    await deploy(url, Spec("note"))
+    await deploy(url, Spec("note"), Spec("ccy"))
+    for default, expected in [(1, {"ccy"}), (1, {"ccy"}), (0, set())]:
+        async with started(url, entity_of([Spec("note", default=5), Spec("ccy", default=default)])) as (_, changed):
+            assert changed == expected
+
+
+def test_the_default_of_a_random_factory_does_not_count():
+    stored = encode_schema(schema_of(record_of(Event, [])))
+    cls = record_of(Event, [("id", UUID, added(default_factory=uuid4)), ("size", int, added(default=1))])
+    assert list(defaults_in_use(cls, [stored])) == ["size"]
 
 
 @pytest.mark.verifies("P16")
@@ -247,18 +271,26 @@ async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, 
     specs = running
     edits = []
     written = {}
+    first_defaults = {}
     schemas = []
     rolled_back = set()
     for release in map(str, range(12)):
         cls = entity_of(specs, place)
         try:
-            async with ActorSystem(url, shards=1, entities=[cls]) as system:
+            async with started(url, cls) as (system, changed_defaults):
                 values = {each: each.type(next(numbers)) for each in specs}
                 await system.get(cls, release).put({each.name: value for each, value in values.items()})
                 written[release] = {each.identity: value for each, value in values.items()}
                 for id, stored in written.items():
                     expected = {each.name: stored.get(each.identity, each.type(each.default)) for each in specs}
                     assert await system.get(cls, id).read() == expected, edits
+                changed = set()
+                for each in specs:
+                    if any(each.identity not in stored for stored in written.values()):
+                        name = each.stored_as or each.name
+                        if first_defaults.setdefault(name, each.default) != each.default:
+                            changed.add(name)
+                assert changed_defaults == changed, edits
             running = specs
             names = {each.stored_as or each.name for each in specs}
             if names in schemas:  # The journal cannot tell such a removal from the rollback of a canary.
