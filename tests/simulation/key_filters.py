@@ -87,8 +87,7 @@ class KeyRun:
             self.did["gave up"] += 1
             give_up(key_filter)
 
-        small_pages = patch.multiple(key_reads, _PAGE_KEYS_MIN=12, _SMALL_PAGE_KEYS=12, _PAGE_KEYS=32 * 12)
-        with small_pages, patch.object(KeyFilter, "give_up", counted):
+        with patch.object(key_reads, "_PAGE_KEYS", 32 * 12), patch.object(KeyFilter, "give_up", counted):
             self.world.run(self._story)
         if problems := self.world.findings():
             self.findings["run"] = "; ".join(problems)

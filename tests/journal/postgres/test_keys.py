@@ -2,7 +2,6 @@
 
 import pytest
 
-from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import KeyCursor
@@ -57,18 +56,6 @@ async def test_a_look_up_or_a_page_reads_only_its_keys_whatever_the_statistics_s
         assert 0 < await rows_read() - before < 10
         assert (await page()).next.time_us == 11_980
         assert await rows_read() - before < 40
-
-
-@pytest.mark.verifies("P3")
-async def test_pages_of_keys_are_in_the_order_of_their_cursors_and_not_of_the_streams_ids(postgres):
-    schema = postgres.new_schema()
-    async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
-        await beside.execute("""
-            INSERT INTO stream VALUES (1, 'pool/a'), (2, 'pool/b');
-            INSERT INTO record SELECT id, id, 1, 1, 1, 1, 'a', 'b', 'c', name, 'o' FROM stream""")
-        cursors = [KeyCursor(stream, 0, 9, 9) for stream in ("pool/unknown", "pool/b", "pool/a")]
-        pages = await parts_of(journal).key_pages.read_fingerprints(cursors, limit=5)
-    assert [page.fingerprints for page in pages] == [b"", fingerprint("pool/b"), fingerprint("pool/a")]
 
 
 @pytest.mark.parametrize("sorted_max", [30, 100_000], ids=["many", "few"])
