@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from datetime import datetime
 from typing import Any
@@ -11,7 +12,9 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Event, PersistentActor, State, applies, command, field, query
+from actorkit import ActorSystem, Event, PersistentActor, State, SystemSettings, applies, command, field, query
+from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.serialization.comparison import find_difference
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until, until
@@ -297,3 +300,14 @@ def test_what_is_in_two_places_is_named_if_it_can_be_changed() -> None:
     assert loss([Basket([word, word]), Basket([word])], list[Basket]) is None
     assert loss([Counted(word)] * 2, list[Counted]) is None
     assert loss([(1, 2), (1, 2), None, 10**9], list[tuple[int, int] | int | None]) is None
+
+
+async def test_entities_that_grow_in_step_all_get_snapshots() -> None:
+    store = MemoryJournal()
+    persistence = PersistenceSettings(snapshot_every_events=50, snapshots_max_waiting=4)
+    ids = [str(number) for number in range(12)]
+    async with ActorSystem(store, entities=[Counter], settings=SystemSettings(persistence=persistence)) as system:
+        for _ in range(9):
+            await asyncio.gather(*(system.get(Counter, id).count_many("a", 10) for id in ids))
+            await spin_until(lambda: system.region.services.snapshots.is_idle)
+        assert [id for id in ids if not await store.load_snapshots(f"tests.words/{id}")] == []
