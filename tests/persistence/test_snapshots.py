@@ -302,12 +302,18 @@ def test_what_is_in_two_places_is_named_if_it_can_be_changed() -> None:
     assert loss([(1, 2), (1, 2), None, 10**9], list[tuple[int, int] | int | None]) is None
 
 
+class Adder(PersistentActor[RightTotal, Counted], name="tests.adder"):
+    @command
+    def add(self, events: int) -> None:
+        self.emit(*[Counted("a")] * events)
+
+
 async def test_entities_that_grow_in_step_all_get_snapshots() -> None:
     store = MemoryJournal()
     persistence = PersistenceSettings(snapshot_every_events=50, snapshots_max_waiting=4)
     ids = [str(number) for number in range(12)]
-    async with ActorSystem(store, entities=[Counter], settings=SystemSettings(persistence=persistence)) as system:
+    async with ActorSystem(store, entities=[Adder], settings=SystemSettings(persistence=persistence)) as system:
         for _ in range(9):
-            await asyncio.gather(*(system.get(Counter, id).count_many("a", 10) for id in ids))
+            await asyncio.gather(*(system.get(Adder, id).add(10) for id in ids))
             await spin_until(lambda: system.region.services.snapshots.is_idle)
-        assert [id for id in ids if not await store.load_snapshots(f"tests.words/{id}")] == []
+        assert [id for id in ids if not await store.load_snapshots(f"tests.adder/{id}")] == []
