@@ -280,7 +280,7 @@ async def test_a_woken_run_replays_its_beginning(actor_system, monkeypatch):
     replays, original = [], coordinator.prepare
 
     def prepare(*args):
-        replays.append(args[-1]())
+        replays.append(args[4]())
         return original(*args)
 
     monkeypatch.setattr(coordinator, "prepare", prepare)
