@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.failures import encode_problem, log_failure
-from actorkit.http.hosting.host import ANSWERED, Host, close_code, close_reason, problem_in_route, too_large
+from actorkit.http.hosting.host import ANSWERED, Host, close_code, close_reason, is_expected, problem_in_route, too_large
 from actorkit.http.streams import EVENT_STREAM
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
@@ -19,6 +20,8 @@ Application: TypeAlias = Callable[[Message, Receive, Send], Awaitable[None]]
 _log = get_logger("actorkit.http")
 
 _EVENT_STREAM: Final = EVENT_STREAM.encode()
+_STARLETTE_500: Final = b"Internal Server Error"
+_OF_BODY: Final = (b"content-type", b"content-length", b"content-encoding")
 
 
 class GuardedRequest:
@@ -41,12 +44,14 @@ class GuardedRequest:
         self._is_refused = False
         """True if the body has broken a limit. The application is then told that the client has left."""
         self._has_left = False
+        self._held: list[Message] = []
+        """A response of status 500 that is not sent yet. Starlette sends one first, and then raises the error."""
 
     async def serve(self, app: Application) -> None:
         with self._host.request():
             try:
                 await self._admit()
-                await app(self._scope, self._receive, self._send)
+                await self._call(app)
             except asyncio.CancelledError:
                 if not self._host.has_cut_off:
                     raise
@@ -59,6 +64,18 @@ class GuardedRequest:
                     raise
                 # uvicorn would close the connection unannounced, and so fail the client's next request.
                 _log.error("http.server_error", text=f"Exception in {route_of(self._scope)}", exc_info=error)
+
+    async def _call(self, app: Application) -> None:
+        try:
+            await app(self._scope, self._receive, self._send)
+        except RuntimeError as error:
+            # Starlette wraps an error that a mounted application has already answered with status 500.
+            if self._held and isinstance(error.__cause__, ANSWERED) and "response already started" in str(error):
+                raise error.__cause__ from error.__cause__.__cause__
+            raise
+        finally:
+            if not isinstance(sys.exception(), ANSWERED):
+                await self._send_held()
 
     def _is_departure(self, error: Exception) -> bool:
         """Return whether an error only says that the client has left. Starlette raises such errors in routes."""
@@ -112,12 +129,26 @@ class GuardedRequest:
         return {"type": "http.disconnect"}
 
     async def _send(self, message: Message) -> None:
-        if self._is_refused:
-            return
-        self._last_sent = message["type"]
-        await self._server_send(message)
-        if self._last_sent == "http.response.body" and not message.get("more_body"):
-            self._is_complete = True
+        self._held.append(message)
+        if not self._may_precede_error():
+            await self._send_held()
+
+    def _may_precede_error(self) -> bool:
+        """Return whether to keep holding. A route's own 500 must not wait for its stream or its background task."""
+        start, *parts = self._held
+        if start.get("status") != 500 or len(parts) > 2:
+            return False
+        return not parts or parts[0].get("body") == _STARLETTE_500 or is_expected(sys.exception())
+
+    async def _send_held(self) -> None:
+        while self._held:
+            message = self._held.pop(0)
+            if self._is_refused:
+                continue
+            self._last_sent = message["type"]
+            await self._server_send(message)
+            if self._last_sent == "http.response.body" and not message.get("more_body"):
+                self._is_complete = True
 
     async def _answer(self, error: Exception) -> None:
         where = route_of(self._scope)
@@ -136,18 +167,14 @@ class GuardedRequest:
                 self._transport.close()
 
     async def _send_problem(self, problem: Problem) -> None:
+        headers: list[tuple[bytes, bytes]] = []
+        if self._held:  # A wrapper may have added cookies or CORS headers.
+            headers = [each for each in self._held[0].get("headers", ()) if each[0].lower() not in _OF_BODY]
         if any(name == b"expect" for name, _ in self._scope["headers"]):
             # The client may never send its body, so its next request would be taken for that body.
-            problem = Problem(
-                problem.status,
-                problem.name,
-                problem.detail,
-                retryable=problem.retryable,
-                headers=problem.headers | {"Connection": "close"},
-                members=problem.members,
-            )
+            headers.append((b"connection", b"close"))
         with suppress(OSError):  # The client has left.
-            await send_problem(problem, self._scope, self._server_send)
+            await send_problem(problem, self._scope, self._server_send, *headers)
 
 
 def route_of(scope: Message) -> str:
@@ -156,7 +183,7 @@ def route_of(scope: Message) -> str:
     return f"{scope.get('method', 'WebSocket')} {template}".strip()
 
 
-async def send_problem(problem: Problem, scope: Message, send: Send) -> None:
+async def send_problem(problem: Problem, scope: Message, send: Send, *more_headers: tuple[bytes, bytes]) -> None:
     """Answer an HTTP request, or deny a WebSocket's handshake."""
     kind = "http.response"
     if scope["type"] == "websocket":
@@ -164,5 +191,5 @@ async def send_problem(problem: Problem, scope: Message, send: Send) -> None:
     body = encode_problem(problem, route_of(scope))
     headers = problem.headers | {"Content-Type": problem.media_type, "Content-Length": str(len(body))}
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
-    await send({"type": f"{kind}.start", "status": problem.status, "headers": encoded})
+    await send({"type": f"{kind}.start", "status": problem.status, "headers": [*encoded, *more_headers]})
     await send({"type": f"{kind}.body", "body": body})

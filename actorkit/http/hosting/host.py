@@ -134,6 +134,11 @@ def too_large(max_bytes: int, *, closes: bool = False) -> Problem:
     return Problem(413, "request-too-large", f"The body has more than {max_bytes:,} bytes.", headers=headers)
 
 
+def is_expected(error: BaseException | None) -> bool:
+    """Return whether an error is an answer, such as a rejection. A bug must reach the middleware as an exception."""
+    return isinstance(error, Problem) or (isinstance(error, ActorkitError) and Problem.of(error).status != 500)
+
+
 def problem_in_route(error: Exception, where: str) -> Problem:
     """Convert an error that has escaped from the present request's route, and log an unexpected one.
 
@@ -141,6 +146,8 @@ def problem_in_route(error: Exception, where: str) -> Problem:
     again" is true only if none of them can have written.
     """
     problem = problem_of(error, where, {}, wrote=True, keyed=False)
+    if not is_expected(error):
+        problem.detail = _IN_PART
     if isinstance(error, Problem) or not problem.retryable:
         return problem
     block = current_block.get()

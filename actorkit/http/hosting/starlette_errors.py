@@ -1,22 +1,22 @@
 """Keeps Starlette and FastAPI from answering actorkit's errors with status 500.
 
 An exception handler answers the errors of routes, so that the response passes the application's middleware and gets
-its CORS headers. The errors of middleware and of WebSockets are left to ``asgi_guard``.
+its CORS headers. ``asgi_guard`` answers the rest: bugs, the errors of middleware and of WebSockets, and those of an
+application that is not found here.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 from starlette.applications import Starlette
 from starlette.requests import HTTPConnection
-from starlette.responses import PlainTextResponse
 from starlette.routing import Router
 
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.hosting.asgi_guard import Application, route_of, send_problem
-from actorkit.http.hosting.host import ANSWERED, problem_in_route
+from actorkit.http.hosting.host import ANSWERED, is_expected, problem_in_route
 
 
 def add_error_handlers(app: object) -> None:
@@ -25,42 +25,29 @@ def add_error_handlers(app: object) -> None:
         handlers: dict[Any, Any] = found.exception_handlers
         for kind in ANSWERED:
             handlers.setdefault(kind, _answer_route)
-        if 500 not in handlers:
-            handlers.setdefault(Exception, _answer_last)
 
 
-def _applications(part: object, seen: set[int]) -> Iterator[Starlette]:
-    """Follow the routes of applications, and the attribute ``app``, in which mounts and middleware keep theirs."""
-    if part is None or id(part) in seen:
+def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
+    """Follow the routes of applications, and every callable that a mount or a wrapper holds."""
+    kind = cast("type[object]", type(part))  # ``isinstance`` would evaluate a lazy proxy.
+    if id(part) in seen or issubclass(kind, type):
         return
     seen.add(id(part))
-    if isinstance(part, Starlette):
+    if issubclass(kind, Starlette):
         yield part
-    if isinstance(part, Starlette | Router):
-        for route in part.routes:
-            yield from _applications(route, seen)
+    if issubclass(kind, Starlette | Router):
+        held = part.routes
     else:
-        # Not ``getattr``, because a proxy could make up attributes without end.
-        attributes: dict[str, object] = getattr(part, "__dict__", {})
-        yield from _applications(attributes.get("app") or attributes.get("_app"), seen)
+        held = getattr(part, "__dict__", {}).values()
+    for each in filter(callable, held):
+        yield from _applications(each, seen)
 
 
 async def _answer_route(connection: HTTPConnection, error: Exception) -> Application:
-    if connection.scope["type"] == "websocket":
+    if connection.scope["type"] == "websocket" or not is_expected(error):
         raise error
 
     async def respond(scope: Message, receive: Receive, send: Send) -> None:
         await send_problem(problem_in_route(error, route_of(scope)), scope, send)
 
     return respond
-
-
-async def _answer_last(connection: HTTPConnection, error: Exception) -> Application:
-    """Starlette sends this response outside all middleware, and then raises the error again."""
-    if isinstance(error, ANSWERED):
-        return _send_nothing
-    return PlainTextResponse("Internal Server Error", status_code=500)
-
-
-async def _send_nothing(scope: Message, receive: Receive, send: Send) -> None:
-    pass

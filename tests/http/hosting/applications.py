@@ -29,6 +29,10 @@ class Item(StateActor[Shelf], name="hosted-item"):
         self.state.stock += units
         return self.state.stock
 
+    @command
+    def crash(self) -> None:
+        raise KeyError("10.0.0.7")
+
     @published
     def stock(self) -> int:
         return self.state.stock
@@ -57,6 +61,8 @@ class Shop:
     async def fail(self, error, after):
         if after == "write":
             await self.add("tea", 1)
+        if error == "crash":
+            await current_system().get(Item, "tea").crash()
         raise ERRORS[error]()
 
     async def wait(self):

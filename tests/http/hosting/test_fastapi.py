@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from fastapi import FastAPI, Request
+from fastapi import BackgroundTasks, FastAPI, Request
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.responses import PlainTextResponse
 
@@ -23,7 +23,7 @@ async def test_an_own_exception_handler_goes_first(system, shop):
     app.add_exception_handler(Rejected, lambda request, error: PlainTextResponse(error.reason, 400))
     app.add_exception_handler(Exception, lambda request, error: PlainTextResponse("sorry", 599))
     async with served(app, system) as node:
-        for error, status in {"rejected": 400, "overloaded": 429, "bug": 599}.items():
+        for error, status in {"rejected": 400, "overloaded": 429, "bug": 599, "crash": 599}.items():
             async with node.http.post(f"/fail/{error}") as response:
                 assert response.status == status
 
@@ -48,6 +48,69 @@ async def test_a_problem_passes_the_middleware_of_a_wrapped_and_mounted_applicat
         async with node.http.post("/v1/stock/add/tea/1?fail") as response:
             assert response.status == 503
     assert [line for line in logs if line["log_level"] == "error"] == []
+
+
+def in_closure(app):
+    async def wrapper(scope, receive, send):
+        await app(scope, receive, send)
+
+    return wrapper
+
+
+def mounted(app):
+    outer = FastAPI()
+    outer.mount("/", in_closure(app))
+
+    @outer.middleware("http")
+    async def in_another_task(request, call_next):
+        return await call_next(request)
+
+    return outer
+
+
+@pytest.mark.parametrize("wrap", [WriteTokenCookie, in_closure, mounted])
+async def test_behind_any_wrapper_a_rejection_is_409_and_middleware_sees_a_bug(system, shop, logs, wrap):
+    app = with_fastapi(shop, system)
+
+    @app.middleware("http")
+    async def track_errors(request, call_next):
+        try:
+            return await call_next(request)
+        except Exception as error:
+            shop.happened.append(type(error).__name__)
+            raise
+
+    async with served(CORSMiddleware(wrap(app), allow_origins=[ORIGIN]), system) as node:
+        for error, status in {"rejected": 409, "crash": 500}.items():
+            async with node.http.post(f"/fail/{error}", headers={"Origin": ORIGIN}) as response:
+                assert response.status == status
+                assert (await response.json())["status"] == status
+                assert response.headers["Access-Control-Allow-Origin"] == ORIGIN
+    assert "HandlerFailed" in shop.happened
+    assert [line["event"] for line in logs if line["event"].startswith("http.")] == ["http.request_failed"]
+
+
+async def test_an_own_error_page_shows_for_a_bug_but_not_for_a_rejection(system, shop):
+    app = with_fastapi(shop, system)
+    app.add_exception_handler(Exception, lambda request, error: PlainTextResponse("sorry", 500))
+    async with served(in_closure(app), system) as node:
+        async with node.http.post("/fail/rejected") as response:
+            assert response.status == 409
+        async with node.http.post("/fail/crash") as response:
+            assert await response.text() == "sorry"
+
+
+async def test_an_own_500_does_not_wait_for_its_background_task(system, shop):
+    app = FastAPI()
+
+    @app.get("/", status_code=500)
+    async def fail(tasks: BackgroundTasks):
+        tasks.add_task(shop.wait)
+        return "sorry"
+
+    async with served(app, system) as node, node.http.get("/") as response:
+        assert await response.json() == "sorry"
+        shop.may_answer.set()
 
 
 @pytest.mark.parametrize(("trusted", "client"), [("127.0.0.1", "192.0.2.1"), ("192.0.2.9", "127.0.0.1")])

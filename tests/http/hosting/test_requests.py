@@ -52,6 +52,9 @@ async def test_a_request_that_has_written_is_not_called_safe_to_repeat(app, syst
             async with node.http.post(f"/fail/{error}?after=write") as response:
                 assert response.status == 504
                 assert (await response.json())["retryable"] is False
+        async with node.http.post("/fail/crash?after=write") as response:
+            assert response.status == 500
+            assert "may have been executed" in (await response.json())["detail"]
         # The next request on the connection has written nothing.
         async with node.http.post("/fail/unavailable") as response:
             assert response.status == 503
