@@ -18,11 +18,11 @@ Only a node that stops *forces* a move, and cancels long turns. Any other move w
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from actorkit.sharded.activation import StopReason
-from actorkit.sharded.cell import Cell
+from actorkit.sharded.cell import Cell, Pause
 from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharded.stops import Stops
 from actorkit.sharded.turn import Turn
@@ -38,15 +38,13 @@ _FORGOTTEN_S: Final = 1.0
 
 
 @dataclass(slots=True)
-class _Pause:
-    reason: StopReason
+class _ShardPause:
+    of_cells: Pause
     began_s: float
     asked_s: float
     cells: int
     held_s: float
     """When the cells were last held, or else ``began_s``."""
-    is_forced: bool
-    is_held: bool
 
 
 class Moves:
@@ -69,7 +67,7 @@ class Moves:
         self._stops = stops
         self._passing_s = settings.drain_timeout_s + settings.stop_timeout_s
         self._handoffs_max = handoffs_max
-        self.pauses: dict[Shard, _Pause] = {}
+        self.pauses: dict[Shard, _ShardPause] = {}
         self.is_node_stopping = False
         self._last_pause_s = 0.0
 
@@ -99,28 +97,30 @@ class Moves:
             if self.is_node_stopping:
                 reason = "node-stopping"
             is_held = not self._is_forced and bool(self._turns(shard))
-            self.pauses[shard] = _Pause(reason, now_s, now_s, len(cells), now_s, self._is_forced, is_held)
+            self.pauses[shard] = _ShardPause(Pause(reason, self._is_forced, is_held), now_s, now_s, len(cells), now_s)
             self._last_pause_s = now_s
             self._pause_cells(shard)
         elif cells:
             return False
         return all(cell.is_quiet for cell in cells)
 
-    def _advance(self, shard: Shard, pause: _Pause, now_s: float) -> None:
+    def _advance(self, shard: Shard, pause: _ShardPause, now_s: float) -> None:
         """Let the instances stop once the turns from before the pause have ended, or the node has begun to stop."""
-        if pause.is_held:
+        before = pause.of_cells
+        if before.is_held:
             pause.held_s = now_s
-        if self._is_forced and not pause.is_forced:
-            pause.is_forced = True
-        elif not pause.is_held or not all(turn.is_late for turn in self._turns(shard)):
+        if self._is_forced and not before.is_forced:
+            pause.of_cells = replace(before, is_forced=True, is_held=False)
+        elif before.is_held and all(turn.is_late for turn in self._turns(shard)):
+            pause.of_cells = replace(before, is_held=False)
+        else:
             return
-        pause.is_held = False
         self._pause_cells(shard)
 
     def _pause_cells(self, shard: Shard) -> None:
         pause = self.pauses[shard]
         for cell in self._cells.get(shard, ()):
-            cell.pause(pause.reason, is_forced=pause.is_forced, is_held=pause.is_held)
+            cell.pause(pause.of_cells)
 
     def _has_room(self, now_s: float) -> bool:
         if self._stops.is_time_up:
@@ -141,9 +141,7 @@ class Moves:
         """Pause a new cell if its shard is paused."""
         pause = self.pauses.get(cell.shard)
         if pause is not None:
-            cell.paused = pause.reason
-            cell.is_forced = pause.is_forced
-            cell.is_held = pause.is_held
+            cell.paused = pause.of_cells
 
     def nested_call_arrived(self, cell: Cell, now_s: float) -> None:
         """Let a call from another actor pass at once if a turn from before the pause may wait for it.
