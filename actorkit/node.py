@@ -19,6 +19,7 @@ from actorkit._compat.cluster import ClusterEvent, ClusterNode, EventStream, Eve
 from actorkit._compat.singletons import INSTEAD_OF_SINGLETONS, SINGLETON_ID, start_singleton, started_handler
 from actorkit._compat.system import Message, ask
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
+from actorkit._util.decimals import node_decimals
 from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprecated
 from actorkit._util.forks import this_process
 from actorkit._util.life_cycle import LifeCycle, Phase, despite_cancellation
@@ -321,6 +322,7 @@ class ActorSystem:
                 opened.callback(self._end_event_streams)
                 opened.push_async_callback(shutdown.run)
                 if not self._options.client and not self._read_only:
+                    node_decimals.adopt(self.loop)
                     await read_all_code(self._types_at_start())
                 self._schemas = await open_store(self.store, self._options, shutdown)
                 if not self._read_only:

@@ -14,6 +14,7 @@ from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
 
+from actorkit._util.decimals import node_decimals
 from actorkit.analysis.entities import EntityCode
 from actorkit.errors import ConfigurationError, DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
@@ -209,7 +210,7 @@ class EntityType:
 
     def fold(self, state: Any, stream: str, events: Sequence[StoredEvent], after: int) -> None:
         """Apply stored events to ``state``, which is at the version ``after``. Raises the errors of ``fold_page``."""
-        self.fold_page(state, stream, EventPage.of(events), after)
+        node_decimals.run(self.fold_page, state, stream, EventPage.of(events), after)
 
     def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:
         """Apply a page of stored events to ``state``, whose last event has the sequence ``after``.

@@ -10,12 +10,14 @@ import inspect
 import types
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
+from decimal import getcontext
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_origin, overload
 
 import msgspec
 
+from actorkit._util.decimals import node_decimals
 from actorkit._util.introspection import signature_of
 from actorkit.analysis.identity import Identity, identity_of_view
 from actorkit.errors import DeclarationError
@@ -149,7 +151,10 @@ class Published(Generic[A, R_co]):
         ``strictly``, a decoded value that is equal but of another class is rejected too. That check takes about as long
         as a whole command.
         """
-        value = self.function(actor)
+        if getcontext() is node_decimals.context:
+            value = self.function(actor)
+        else:
+            value = node_decimals.run(self.function, actor)
         if value is None:
             return None
         encoding = self._encoding
