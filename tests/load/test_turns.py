@@ -41,6 +41,17 @@ class Product(PersistentActor[Changes, Changed]):
         for id in IDS:
             self.send(self.get(Product, id).reprice())
 
+    @command
+    def consider(self) -> None:
+        spend_cpu(COST_S)
+
+    @command
+    def flood(self, handler: str) -> None:
+        receiver = self.get(Product, "flooded")
+        for _ in range(COUNT):
+            self.send(getattr(receiver, handler)())
+        self.send(receiver.sell())
+
     @query
     def count(self) -> int:
         return self.state.count
@@ -100,6 +111,16 @@ async def messages(system):
         await system.view(Product.changes).wait_for(id, version=2, deadline_s=60)
 
 
+async def messages_to_one_entity(system):
+    await system.get(Product, "catalogue").flood("reprice")
+    await system.view(Product.changes).wait_for("flooded", version=COUNT + 1, deadline_s=60)
+
+
+async def messages_that_emit_nothing(system):
+    await system.get(Product, "catalogue").flood("consider")
+    await system.view(Product.changes).wait_for("flooded", version=1, deadline_s=60)
+
+
 async def steps(system):
     await sell_all(system)
     await system.get(reprice_in_a_run, "run")()
@@ -152,6 +173,8 @@ MORE_BATCHES = [
     active_entities_of_a_busy_node,
     calls_with_keys,
     messages,
+    messages_to_one_entity,
+    messages_that_emit_nothing,
     steps,
     sharded_actors,
     one_sharded_actor,

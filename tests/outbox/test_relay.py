@@ -32,7 +32,16 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import SimulatedCluster
 from actorkit.testing.simulation import NodeSettings, World
 from tests.cluster.worlds import formed
-from tests.persistence.kit import Nodes, ScriptedJournal, stored_without_answer, take_over, turns
+from tests.persistence.kit import (
+    Nodes,
+    ScriptedJournal,
+    lost_for_lack_of_space,
+    lost_in_doubt,
+    stored_in_doubt,
+    stored_without_answer,
+    take_over,
+    turns,
+)
 from tests.support.tiers import slow_after
 from tests.support.waiting import spin_until, until
 
@@ -189,6 +198,23 @@ async def test_more_messages_than_travel_together_arrive_in_order(nodes: Nodes, 
     system = await nodes.start(journal)
     await system.get(Parrot, "a").tell("b", numbers(500))
     await hears(system, "b", lines("a", numbers(500)))
+
+
+@pytest.mark.thorough
+@pytest.mark.pure
+@pytest.mark.parametrize("fault", [lost_for_lack_of_space, lost_in_doubt, stored_in_doubt])
+@pytest.mark.parametrize("commits_before", range(2, 6))
+async def test_a_delivery_that_pauses_keeps_its_order_through_a_failed_commit(
+    nodes, journal, monkeypatch, fault, commits_before
+):
+    monkeypatch.setattr("actorkit.persistence.handling.entity.FULL_S", -1)
+    system = await nodes.start(journal, shards=FEW_SHARDS)
+    journal.script.extend([*[None] * commits_before, fault])
+    texts = ["0", "1", "2", "nonsense", "3", "nonsense", "nonsense", "4", "5", "6"]
+    await system.get(Parrot, "a").tell("b", texts)
+    await asyncio.sleep(5)
+    assert not journal.script
+    assert await system.get(Parrot, "b").heard() == lines("a", numbers(7))
 
 
 async def test_large_messages_travel_in_smaller_parties(nodes: Nodes, journal: ScriptedJournal) -> None:
