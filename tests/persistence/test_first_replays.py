@@ -1,6 +1,7 @@
 """After a change of code, a history is replayed once, and each of two releases keeps its last snapshot."""
 
 import asyncio
+import calendar
 import logging
 import queue
 from functools import cache
@@ -37,6 +38,10 @@ LATE_SETTINGS = {
     "a variable": (lambda: TARIFF["fee"], lambda patch: patch.setitem(TARIFF, "fee", 5)),
     "a table": (lambda: sum(FEES.values()), lambda patch: patch.setitem(FEES, "night", 5)),
     "a library's object": (lambda: OUTSIDE.maxsize, lambda patch: patch.setattr(OUTSIDE, "maxsize", 5)),
+    "a library's function": (
+        lambda: len(calendar.weekheader(1).partition("M")[0]) // 2,
+        lambda patch: patch.setattr(calendar.c, "firstweekday", calendar.WEDNESDAY),
+    ),
     "a cached getter": (lambda: get_tariff()["fee"], lambda patch: patch.setitem(get_tariff(), "fee", 5)),
 }
 """How a state reads its fee, and how the program sets that fee to 5."""
