@@ -222,6 +222,11 @@ class Admission:
         self.waiting = 0
         """The number of transactions that wait for their turn."""
 
+    @property
+    def is_at_limit(self) -> bool:
+        """True if transactions wait for the node's limits, and not for a bottleneck."""
+        return bool(self._queues[frozenset()].waiting)
+
     def enter(self, applicant: Applicant) -> None:
         if self._outages.are_possible and (why := applicant.outage()):
             applicant.postpone(why)

@@ -15,6 +15,9 @@ as that takes. If slots still last 100 ms, for example, the target becomes 200 m
 
 Calls that have started may still wait at their entities, for example behind a transaction. Their time is no other work,
 although it goes on during a probe. Otherwise the quota would grow, and the whole backlog would move to those entities.
+
+Transactions have a limit and a queue of their own, and run in waves. While they wait there, the estimate of other work
+is kept. A probe between two waves would find none, and all calls would then share the transactions' overload.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ _PROBE_AGAIN_AFTER: Final = 10
 """Other work is measured again after this multiple of the probe's length, because new work may have replaced it."""
 _HALF_LIFE_S: Final = 1.0
 """While slots are shorter than the other work was, its estimate falls by half in this time."""
+_WAVE_MAX_S: Final = 0.3
+"""A larger estimate of other work is not put down to transactions."""
 
 
 @dataclass
@@ -64,7 +69,9 @@ class Pace:
     def _target_s(self) -> float:
         return max(_TARGET_S, 2 * self.other_work_s)
 
-    def slot_ended(self, lasted_s: float, *, was_used_up: bool, queued_s: float) -> None:
+    def slot_ended(
+        self, lasted_s: float, *, was_used_up: bool, queued_s: float, transactions_wait: bool = False
+    ) -> None:
         """Set the next quota. ``was_used_up`` says that work waits because of the last one.
 
         ``queued_s`` is the part of the slot that went to new calls which had waited at their entities.
@@ -74,9 +81,10 @@ class Pace:
         if self._probe is not None:
             self._continue_probe(self._probe, lasted_s, rest_s)
             return
-        self._next_probe_in_s -= lasted_s
-        if rest_s < self.other_work_s:
-            self.other_work_s = max(self.other_work_s * 0.5 ** (lasted_s / _HALF_LIFE_S), rest_s)
+        if not transactions_wait or self.other_work_s > _WAVE_MAX_S:
+            self._next_probe_in_s -= lasted_s
+            if rest_s < self.other_work_s:
+                self.other_work_s = max(self.other_work_s * 0.5 ** (lasted_s / _HALF_LIFE_S), rest_s)
         if self._needs_probe(lasted_s):
             self._probe = _Probe(self.quota, longest_s=lasted_s)
             self.quota = _QUOTA_MIN

@@ -77,6 +77,7 @@ class LoadShedder(Generic[C]):
         heartbeat_s: Callable[[], float],
         waiting_max: int,
         is_on: bool,
+        transactions_wait: Callable[[], bool] = lambda: False,
     ) -> None:
         """``start`` routes a call that has waited. ``waiting_max`` limits the calls that wait, and the requests.
 
@@ -90,6 +91,7 @@ class LoadShedder(Generic[C]):
         self._has_gates = False
         self._waiting_max = waiting_max
         self._is_on = is_on
+        self._transactions_wait = transactions_wait
         self._stride = _FIRST_QUOTA
         self._sampled_s = loop.time()
         self.countdown: int = self._stride
@@ -358,7 +360,12 @@ class LoadShedder(Generic[C]):
             self._pace = None
             self._watch()
             return
-        self._pace.slot_ended(lasted_s, was_used_up=self._backlog.lacks_quota, queued_s=self._queued_s)
+        self._pace.slot_ended(
+            lasted_s,
+            was_used_up=self._backlog.lacks_quota,
+            queued_s=self._queued_s,
+            transactions_wait=self._transactions_wait(),
+        )
         self._begin_slot(self._pace)
 
     def _begin_slot(self, pace: Pace) -> None:

@@ -147,6 +147,16 @@ def test_calls_that_have_waited_at_their_entities_are_no_other_work(queued_s, ot
     assert (pace.quota == 1) == (other_work_s == 0)
 
 
+@pytest.mark.parametrize(("slot_s", "waits", "is_kept"), [(0.2, True, True), (0.2, False, False), (1.0, True, False)])
+def test_the_waves_of_waiting_transactions_stay_other_work(slot_s, waits, is_kept):
+    pace = Pace(16)
+    for _ in range(6):
+        pace.slot_ended(slot_s, was_used_up=True, queued_s=0)
+    for _ in range(100):
+        pace.slot_ended(0.02, was_used_up=False, queued_s=0, transactions_wait=waits)
+    assert (pace.other_work_s == slot_s) == is_kept
+
+
 @given(
     st.lists(st.tuples(st.floats(0, 100), st.floats(0, 3)), min_size=1, max_size=30),
     st.floats(-1e6, 1e6),
