@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import signal
+import sys
 from contextlib import AsyncExitStack
 
 import pytest
@@ -30,6 +31,11 @@ window.setTimeout = (call, ms, ...rest) => ms < 10_000 && setTimer(call, ms, ...
 window.fetch = (url, init) =>
     window.tamper?.(new URL(url, location).href, () => send(url, init), init) ?? send(url, init);
 """
+# The page names the interpreter by its full path, which does not belong in the README's picture.
+SHORTEN_INTERPRETER = """path => { window.tamper = async (url, send) => {
+    const response = await send();
+    return new Response((await response.text()).replaceAll(path, ".venv/bin/python"), response);
+}}"""
 SHOW_DISK_AS_MARKUP = """markup => { window.tamper = async (url, send) => {
     const response = await send();
     return new Response((await response.text()).replaceAll('"disk"', `"${markup}"`), response);
@@ -343,7 +349,9 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         await expect(page.locator("#pools .owner")).to_have_text([re.compile("n[23]")] * 10)
         await more_sales(5_000 if is_for_readme else 100)
         await expect(page.locator("#connection")).to_have_text(re.compile("Live from n[23]"))
-        await page.set_viewport_size({"width": 1280, "height": 812})
+        await page.evaluate(SHORTEN_INTERPRETER, sys.executable)
+        await expect(page.locator("#replay")).not_to_contain_text(sys.executable)
+        await page.set_viewport_size({"width": 1280, "height": 814})
         await page.evaluate("document.activeElement.blur()")
         await page.screenshot(path=screenshots(tmp_path) / "demo.png")
 

@@ -45,22 +45,25 @@ def test_the_two_rates_of_each_published_ratio_divide_to_it():
     assert re.findall(r"\| [\d.]+ \|", summary) == [], "a ratio without its rates"
 
 
-def test_the_readme_has_one_table_of_figures_which_is_that_of_the_page():
+def test_the_readme_has_one_table_of_figures_whose_rates_are_all_on_the_page():
     section = (ROOT / README).read_text().partition("## Performance")[2].partition("\n## ")[0]
     generated = section.partition(BEGIN)[2].partition(END)[0]
     assert generated.count("\n| --- |") == 1
     assert section.count("\n| --- |") == 1
-    assert generated in (ROOT / PAGE).read_text()
+    rates = re.findall(r"\| ([\d,]+)(?= \|)", generated)
+    assert rates
+    page = (ROOT / PAGE).read_text()
+    assert [rate for rate in rates if f"| {rate} (" not in page] == []
 
 
 def test_new_figures_replace_only_the_text_between_the_markers_of_the_readme():
     service = json.loads(RESULTS.read_text())["service"]
-    text = with_figures(f"before\n{BEGIN}\noutdated\n{END}\nafter", service)
+    text = with_figures(f"before\n{BEGIN}\noutdated\n{END}\nafter", {"service": service})
     assert text.startswith(f"before\n{BEGIN}\n\n|")
     assert text.endswith(f"{END}\nafter")
     assert "outdated" not in text
     with pytest.raises(ValueError, match="README"):
-        with_figures(f"before\n{BEGIN}\nafter", service)
+        with_figures(f"before\n{BEGIN}\nafter", {"service": service})
 
 
 @pytest.mark.heavy

@@ -214,13 +214,15 @@ def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
     text = write_page({"service": service}, tmp_path).read_text()
 
     assert text.partition("\n## ")[2].startswith("The capacity service\n")
-    for page in (text, (tmp_path / README).read_text()):
-        assert "| actorkit, three nodes | 150 | 200 | 400 | 150 |" in page
-        assert "| actorkit, one node, batches of 16 | 2,000 | 200 | 2,000 |  |" in page
-        assert "| actorkit, one node, compiled | 700 | 50 | 700 | 700 |" in page
-        assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 200 | 3,000 |  |" in page
-        assert "| SQL, one statement each | 300 | 200 | 300 (2 processes) | 300 |" in page
-        assert "group commit, one node has **0.50** times the rate and needs **2.00** times the database CPU" in page
+    assert "| actorkit, three nodes | 150 | 200 | 400 | 150 |" in text
+    assert "| actorkit, one node, batches of 16 | 2,000 | 200 | 2,000 |  |" in text
+    assert "| actorkit, one node, compiled | 700 | 50 | 700 | 700 |" in text
+    assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 200 | 3,000 |  |" in text
+    assert "| SQL, one statement each | 300 | 200 | 300 (2 processes) | 300 |" in text
+    readme = (tmp_path / README).read_text()
+    assert "| reservations/s, spread over 3,000 pools | 300 | 1,100 | 550 | 150 |" in readme
+    assert "| reservations/s, all in one pool | 300 | 1,100 | 550 | 400 |" in readme
+    assert "(the database's part) | 800 (200) | 625 (25) | 650 (50) | 800 (200) |" in readme
     ratios = "300 ÷ 200 = **1.50** (1.50 to 2.00) | 300 ÷ 600 = **0.50** (0.50 to 0.50)"
     assert f"| 550 (300 to 800) | 50.0 (50.0 to 50.0) | 100 + 400 + 300 | {ratios} |" in text
     assert "| 2,000 ÷ 1,000 = **2.00**" in text, "batches are compared with batches"

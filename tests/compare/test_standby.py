@@ -47,7 +47,8 @@ def test_the_pages_give_the_gain_the_loss_and_the_whole_cpu(tmp_path):
     assert "| one hot pool | actorkit, one node | 2,000 | 32.0 | 300 + 150 + 50 = 500 | 1.0 | 2,000 ÷ 400 = " in page
     assert "four callers, with a standby" in page.partition("## What each peer does better")[2]
     readme = (tmp_path / README).read_text().partition(BEGIN)[2].partition(END)[0]
-    assert "one statement each: four callers **0.50**, one hot pool **5.00**." in readme
-    assert "group commit: four callers **0.80**, one hot pool **0.50**." in readme
-    assert readme in page
+    assert "one statement each: four callers **0.50**, one hot pool **5.00**." in page
+    assert "group commit: four callers **0.80**, one hot pool **0.50**." in page
+    assert "with a standby, all in one pool | 400 | 4,000 | 2,000 | not measured |" in readme
+    assert "with a standby, only four callers | 800 | 500 | 400 | not measured |" in readme
     assert "| four callers | `connections=6` |" in (tmp_path / METHOD_PAGE).read_text()

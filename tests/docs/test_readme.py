@@ -16,7 +16,7 @@ import pytest
 from actorkit.journal.sqlite import SqliteJournal
 from examples.capacity_service.http.tokens import decode_token
 from tests.capacity_service.service import serving, settings
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, shell
 
 PROJECT = Path(__file__).parents[2]
 README = (PROJECT / "README.md").read_text()
@@ -90,6 +90,20 @@ def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_
 
 @pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
+async def test_a_reader_reserves_reads_and_releases_with_the_lines_of_the_readme(tmp_path: Path) -> None:
+    [block] = [block for block in blocks("../README.md", "sh") if "curl" in block]
+    async with serving(settings(tmp_path)) as client:
+        script = re.sub(r"\b808[012]\b", client.base.rpartition(":")[2], block)
+        printed = await asyncio.to_thread(shell, script, tmp_path)
+    created, reserved, availability, released = map(json.loads, printed.splitlines())
+    [shown] = availability["pools"]
+    remaining = [answer["remaining"] for answer in (created, reserved, shown, released)]
+    assert remaining == [8, 5, 5, 8]
+    assert "The answers show {}, {}, {} and {} units".format(*remaining) in README
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
 async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Path) -> None:
     lines = [line for line in "".join(SHELL_BLOCKS).splitlines() if re.search("curl|^token=|^rpc ", line)]
     endless = [line for line in lines if line.startswith("curl -N")]
@@ -97,11 +111,8 @@ async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Pat
     lines = [f"{line}; echo" for line in lines if line not in endless]
     async with serving(settings(tmp_path)) as client:
         script = re.sub(r"http://127\.0\.0\.1:808\d", client.base, "\n".join(lines)) + '\necho "$token"'
-        shell = await asyncio.create_subprocess_exec("sh", "-euc", script, stdout=asyncio.subprocess.PIPE)
-        async with asyncio.timeout(60):
-            printed, _ = await shell.communicate()
-    assert shell.returncode == 0
-    *answers, token = printed.decode().split()
+        printed = await asyncio.to_thread(shell, script, tmp_path)
+    *answers, token = printed.split()
     made, reserved, described, *changes, _, both, freed, shown = (json.loads(answer) for answer in answers)
     assert (made["remaining"], reserved["remaining"], described["remaining"]) == (8, 5, 5)
     assert [each["remaining"] for each in (*both["reservations"], *freed["releases"])] == [4, 0, 5, 1]

@@ -121,7 +121,7 @@ def write_page(results: Results, root: Path) -> Path:
         origin = "Measured on {date} with actorkit {release} at commit {commit}.".format(**report["machine"])
         pages[REPORT_PAGE] = iter([GENERATED, section(report["figures"], images, "../../docs/images").rstrip(), origin])
     if "distances" in results.get("service", {}):
-        pages[README] = iter([with_figures((ROOT / README).read_text(), results["service"], _after_headline(results))])
+        pages[README] = iter([with_figures((ROOT / README).read_text(), results)])
     for name, blocks in pages.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("\n\n".join(blocks).rstrip() + "\n")

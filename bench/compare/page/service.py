@@ -97,22 +97,22 @@ def cases(result: Result) -> Iterator[tuple[str, Result]]:
             yield f"{LOADS[load]}, {DISTANCES[distance]}", case
 
 
-def _middle(case: Result, side: str, name: str) -> float:
+def middle(case: Result, side: str, name: str) -> float:
     return median(each[name] for each in case["sides"][side]["rounds"])
 
 
 def cpu_us(case: Result, side: str, *names: str) -> str:
-    return " + ".join(f"{_middle(case, side, f'{name}_cpu_us'):,.0f}" for name in names)
+    return " + ".join(f"{middle(case, side, f'{name}_cpu_us'):,.0f}" for name in names)
 
 
 def whole_cpu_us(case: Result, side: str) -> int:
     """The CPU time that the service and its database servers need for a request: the sum of the printed medians."""
     names = {"service_cpu_us", "server_cpu_us", "standby_cpu_us"} & case["sides"][side]["rounds"][0].keys()
-    return sum(round(_middle(case, side, name)) for name in names)
+    return sum(round(middle(case, side, name)) for name in names)
 
 
 def cores_used(case: Result, side: str) -> float:
-    return whole_cpu_us(case, side) * _middle(case, side, "per_second") / 1e6
+    return whole_cpu_us(case, side) * middle(case, side, "per_second") / 1e6
 
 
 def _whole_cpu(case: Result, work: str) -> str:
@@ -124,25 +124,14 @@ def _whole_cpu(case: Result, work: str) -> str:
     return f"The whole CPU of service and database, for {work}: {', '.join(costs)}."
 
 
-def _against_peers(case: Result) -> Iterator[str]:
-    """Divides the medians that the headline's table shows."""
-    for peer, title in PEER_TITLES.items():
-        if peer in case["sides"]:
-            rate, cpu = (
-                number(round(_middle(case, "one", name)) / max(1, round(_middle(case, peer, name))))
-                for name in ("per_second", "server_cpu_us")
-            )
-            yield f"Against {title}, one node has **{rate}** times the rate and needs **{cpu}** times the database CPU."
-
-
 def headline(result: Result) -> Iterator[str]:
-    """The table that leads the page and the README. It has each side's rate under each load once."""
+    """The table that leads the page. It has each side's rate under each load once."""
     loads = result["distances"]["loopback"]["loads"]
 
     def cell(load: str, side: str, name: str) -> str:
         if side not in loads[load]["sides"]:
             return ""
-        figure = f"{_middle(loads[load], side, name):,.0f}"
+        figure = f"{middle(loads[load], side, name):,.0f}"
         processes = loads[load]["sides"][side]["settings"].get("processes", 1)
         if name == "per_second" and processes > 1:
             return f"{figure} ({processes} processes)"
@@ -163,10 +152,9 @@ def headline(result: Result) -> Iterator[str]:
         "These are the medians of {rounds} interleaved rounds in one run of actorkit {release} ({commit}), with "
         "PostgreSQL {server_version} on the same {cores} cores of {processor}. A node is one process, and runs pure "
         "Python unless its row says compiled. An SQL service has one process, or two where that was faster. "
-        "In {pools:,} pools:"
+        "[Every load](#every-load) has the ratios. In {pools:,} pools:"
     ).format_map(result["plan"] | result["machine"] | result["postgres"])
     sentences = [
-        *_against_peers(loads["many"]),
         _whole_cpu(loads["many"], "a reservation"),
         _whole_cpu(loads["reads"], "a request at nine reads per write"),
     ]
@@ -214,8 +202,8 @@ def service_setups(result: Result) -> Iterator[str]:
         sides = case["sides"].values()
         yield title
         yield " / ".join(settings_of(side["settings"]) for side in sides if side["settings"])
-        yield f"{_middle(case, 'sql', 'idle_percent'):.0f}"
-        yield " / ".join(f"{_middle(case, side, 'at_owner'):.0%}" for side in ("three", "three-hinted"))
+        yield f"{middle(case, 'sql', 'idle_percent'):.0f}"
+        yield " / ".join(f"{middle(case, side, 'at_owner'):.0%}" for side in ("three", "three-hinted"))
         yield " / ".join(f"{sum(each['retries'] for each in side['rounds']):,}" for side in sides)
 
     head = ["load", "settings, by peer", "% of a core that idle nodes used in the first peer's rounds"]
