@@ -1,1 +1,1 @@
-"""Commands on PostgreSQL: speed, cost, standbys and PgBouncer."""
+"""Commands on PostgreSQL: speed, cost, standbys and partitions."""

@@ -1,1 +1,1 @@
-"""The archive, retention and schema migration."""
+"""The archive and retention."""
