@@ -102,7 +102,7 @@ help:
 run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
-# CONTRIBUTING.md describes the tiers. PYTHONHASHSEED fixes the iteration order of sets.
+# docs/contributing/tests.md describes the tiers. PYTHONHASHSEED fixes the iteration order of sets.
 test: $(VENV)/.ready-to-test
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) --fast $(PYTEST_ARGS)
 

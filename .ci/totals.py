@@ -60,7 +60,9 @@ def print_heavy_tests(reports: dict[str, ElementTree.ElementTree]) -> None:
             if excess is not None:
                 lines.append(f"too heavy: {name_of(case)}: {excess.get('value')}")
     if lines:
-        print(*lines, "Make each test lighter, or mark it `heavy`. CONTRIBUTING.md has the rules.\n", sep="\n")
+        print(
+            *lines, "Make each test lighter, or mark it `heavy`. docs/contributing/tests.md has the rules.\n", sep="\n"
+        )
 
 
 def name_of(case: ElementTree.Element) -> str:

@@ -1,4 +1,4 @@
-"""Settings and fixtures for all tests. CONTRIBUTING.md describes the tiers."""
+"""Settings and fixtures for all tests. docs/contributing/tests.md describes the tiers."""
 
 from __future__ import annotations
 

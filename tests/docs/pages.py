@@ -1,4 +1,4 @@
-"""Reads the pages of the manual and runs their code. CONTRIBUTING.md describes the markup."""
+"""Reads the pages of the manual and runs their code. docs/contributing/manual.md describes the markup."""
 
 from __future__ import annotations
 

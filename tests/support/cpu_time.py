@@ -64,4 +64,4 @@ class CpuTime:
         terminalreporter.section("tests that are too heavy for each change")
         for line in sorted(self._over_limit):
             terminalreporter.line(line)
-        terminalreporter.line("Make each test lighter, or mark it `heavy`. CONTRIBUTING.md has the rules.")
+        terminalreporter.line("Make each test lighter, or mark it `heavy`. docs/contributing/tests.md has the rules.")
