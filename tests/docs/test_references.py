@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import pkgutil
 import re
 from typing import get_args
 
@@ -168,6 +169,16 @@ def test_the_architecture_page_lists_every_layer(contract):
     listed = section.split("```text\n")[contract + 1].partition("```")[0]
     names = " ".join(line.partition("   ")[0] for line in listed.splitlines())
     assert sorted(re.findall(r"\w+", names)) == sorted(re.findall(r"\w+", layers))
+
+
+def test_the_files_and_methods_on_the_architecture_page_exist():
+    page = CURRENT[DOCS / "explanation" / "architecture.md"]
+    files = re.findall(r"`([\w/]+\.py)`", page)
+    assert [file for file in files if not (PROJECT / "actorkit" / file).exists()] == []
+    methods = re.findall(r"`([\w/]+)\.py`: `([\w.]+)`", page)
+    assert methods
+    for module, method in methods:
+        assert callable(pkgutil.resolve_name(f"actorkit.{module.replace('/', '.')}:{method}"))
 
 
 def test_the_rollback_table_lists_every_feature_that_marks_a_journal():
