@@ -1,6 +1,6 @@
 """Load control: which new work starts now, which waits, and which is refused. A node looks only at itself.
 
-``docs/explanation/load-control.md`` has each signal and decision with an example. Start reading at ``shedding``.
+``docs/explanation/load-control.md`` follows one overload as a caller sees it. Start reading at ``shedding``.
 
 - ``shedding``: the node's one queue of new work, and its one quota.
 - ``backlog``: the order of that queue, and the rule for refusing.

@@ -9,8 +9,10 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
+from sphinx.util import logging
 
 from docs._ext import links, verification
 
@@ -46,7 +48,18 @@ def _always_outdated(app: Sphinx, env: BuildEnvironment, *_: set[str]) -> list[s
     return generated + [name for name in texts if name.endswith("/index")]
 
 
+def _report_hidden_lines(app: Sphinx, document: nodes.document) -> None:
+    """MyST takes a line that begins with ``%`` for a comment, so the site would hide a forgotten placeholder."""
+    for comment in document.findall(nodes.comment):
+        logging.getLogger(__name__).warning(
+            "The site hides %r, because its line begins with %%. Replace the placeholder, or write <!-- a comment -->.",
+            comment.astext(),
+            location=app.env.docname,
+        )
+
+
 def setup(app: Sphinx) -> dict[str, bool]:
     app.connect("source-read", _read)
+    app.connect("doctree-read", _report_hidden_lines)
     app.connect("env-get-outdated", _always_outdated)
     return {"parallel_read_safe": True}

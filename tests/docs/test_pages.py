@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.docs.pages import DOCS, PROJECT, RUN, follow, text_of
+from tests.docs.pages import DOCS, PROJECT, RUN, follow, shell, text_of
 
 pytestmark = pytest.mark.thorough
 
@@ -27,6 +27,14 @@ def test_a_reader_can_follow_the_page(page, tmp_path):
 def test_a_page_that_is_wrong_fails(command, output, tmp_path):
     with pytest.raises(AssertionError):
         follow(f"{RUN}\n```sh\n{command}\n```\n\n```text\n{output}```\n", tmp_path)
+
+
+@pytest.mark.slow
+def test_a_placeholder_fails_the_build(tmp_path):
+    (tmp_path / "conf.py").write_text('extensions = ["myst_parser", "docs._ext"]\n')
+    (tmp_path / "index.md").write_text("# A guide\n\n%%app.py, continued\n")
+    with pytest.raises(AssertionError, match=r"index\.md:.*app\.py, continued"):
+        shell("python -m sphinx --quiet --fail-on-warning --builder dummy . site", tmp_path)
 
 
 def test_every_link_to_a_file_leads_somewhere():
@@ -55,7 +63,7 @@ GUIDES = [page for page in PAGES if page.startswith("how-to/") and page != "how-
 
 
 def flaws_of(guide):
-    """How a guide's text departs from the form that CONTRIBUTING.md describes."""
+    """How a guide's text departs from the form that docs/contributing/manual.md describes."""
     prose = re.sub(r"^```.*?^```$", "", guide, flags=re.MULTILINE | re.DOTALL)
     caveats = "".join(re.findall(r"^## Caveats\n(.*?)(?=^## |\Z)", prose, re.MULTILINE | re.DOTALL))
     last_paragraph = prose.rstrip().rpartition("\n\n")[2]
