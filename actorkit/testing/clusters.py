@@ -348,6 +348,7 @@ class SimulatedCluster:
 
     def crash(self, node: str) -> None:
         """Kills the process of `node`. It stays down until `start` or `heal`."""
+        self.world.did["crash"] += self.world.node(node).process.alive
         self.world.node(node).crash("by the test")
 
     def start(self, node: str) -> None:

@@ -235,7 +235,6 @@ async def test_a_value_that_cannot_be_computed_is_an_error_for_its_own_token_onl
 async def reads_under_faults(clusters, *, swarm_s=0.0, partitions=1):
     """Write, and read at once on a random node, while nodes are killed and hand their shards off."""
     cluster = await clusters(Item, nodes=3, swarm_s=swarm_s, partitions=partitions)
-    cluster.allow_errors("transaction.promise_blocked .*injected")
     rng, reads, ends_s = Random(clusters.seed), Counter(), now() + (swarm_s or 6)
 
     def is_done():

@@ -124,7 +124,6 @@ class Bank:
         node = NodeSettings(entities=[Account, circulate.runs], shards=load.shards, system=load.system)
         self.world = World(trial.seed, node, nodes=load.nodes, plan=trial.plan, store=load.store, repeat=repeat)
         self.world.allow_errors(r"entity\.handler_failed .*injected")
-        self.world.allow_errors(r"transaction\.promise_blocked .*injected")
         self.recorder = Recorder()
         self.runs: dict[str, list[str]] = {}
         """The accounts of each run of ``circulate``."""

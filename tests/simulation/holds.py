@@ -38,7 +38,6 @@ def run_shop(seed, *, has_faults, seconds=6.0):
 
     async def story():
         cluster = await clusters(Pool, nodes=3, settings=_SETTINGS, swarm_s=seconds * has_faults)
-        cluster.allow_errors(r"(http\.internal_error|transaction\.promise_blocked) .*injected")
         shop = Shop(_Balancer(cluster, seed).send, seed)
         await shop.create_pools()
         async with shop.busy():

@@ -118,7 +118,6 @@ class Sale:
 
     def __init__(self, seed: int) -> None:
         self.world = World(seed, _NODE, nodes=3)
-        self.world.allow_errors(r"transaction\.promise_blocked .*injected")
         self.rate = 0.0
         """The calls per second that arrive."""
         self.drained: set[str] = set()

@@ -31,6 +31,15 @@ import structlog
 
 from actorkit import logs
 from actorkit._util.bare_loop import Reach
+from actorkit.errors import (
+    ActorFailed,
+    AppendUncertain,
+    JournalUnavailable,
+    OutcomeUnknown,
+    Overloaded,
+    RecoveryFailed,
+    Unavailable,
+)
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.faults import FaultPlan
 from actorkit.testing.simulation.guards import guarded
@@ -40,7 +49,7 @@ from actorkit.testing.simulation.network import NetworkSettings
 from actorkit.testing.simulation.node import NodeSettings
 from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
-from actorkit.testing.simulation.store import StoreSettings
+from actorkit.testing.simulation.store import INJECTED_REFUSAL, StoreSettings
 
 T = TypeVar("T")
 
@@ -48,6 +57,11 @@ _POLL_S = 0.001
 _EXPECTED = frozenset({"journal.failed", "entity.recovery_failed", "partition.unavailable"})
 """Errors that are logged because of the faults; any other one is a finding."""
 _BLOCKED_BY_PARTITION = re.compile(r"transaction\.promise_blocked .*why=Another partition")
+_AFTER_FAULTS = frozenset({"journal.standby_missing", "sharded.saves_given_up"})
+_OF_CALLERS = frozenset({"sharded.failed", "cluster.task_failed"})
+"""The events of users' code that may let the error of a call pass, as a handler does with that of ``save()``."""
+_OUTAGES = (Unavailable, OutcomeUnknown, Overloaded, RecoveryFailed, ActorFailed, JournalUnavailable, AppendUncertain)
+"""Subclasses do not count. The cause of an ``ActorFailed`` has a log line of its own."""
 
 
 class World(Machines):
@@ -85,7 +99,7 @@ class World(Machines):
         self.add_nodes(nodes, node)
         self.complaints: list[str] = []
         """The logged errors that no fault explains, including allowed ones."""
-        self._allowed = [_BLOCKED_BY_PARTITION]
+        self._allowed = [_BLOCKED_BY_PARTITION, re.compile(INJECTED_REFUSAL)]
         self._deadline_s = node.system.persistence.deadline_default_s
 
     # -------------------------------------------------------------------------------------------------------- running
@@ -231,9 +245,15 @@ class World(Machines):
         error = line.pop("exc_info", None)
         facts = " ".join(f"{name}={value}" for name, value in line.items())
         self.trace.aside(f"{process.name}:     {facts} {error!r}" if error else f"{process.name}:     {facts}")
-        if level in ("error", "critical") and event not in _EXPECTED:
+        if level in ("error", "critical") and not self._is_explained(event, error):
             self.complaints.append(f"{self.loop.now_s:.6f} {process.name}: {event} {facts} {error!r}")
         raise structlog.DropEvent
+
+    def _is_explained(self, event: str, error: object) -> bool:
+        if event in _AFTER_FAULTS or (event in _OF_CALLERS and type(error) in _OUTAGES):
+            # The program itself is the cause of a deadlock, and of any error in a run without faults.
+            return self.did.total() > 0 and "waits in the cycle" not in str(error)
+        return event in _EXPECTED
 
 
 def _pass_on(task: Any, future: Any) -> None:
