@@ -14,9 +14,9 @@ from __future__ import annotations
 
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextvars import ContextVar
-from typing import Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
 from actorkit.errors import InvalidToken
@@ -205,19 +205,39 @@ class Record:
 class Block:
     """A ``with`` block as its tasks see it. It is emptied at its end, because a task may outlive it."""
 
-    __slots__ = ("outer", "record")
+    __slots__ = ("on_call", "outer", "record")
 
     def __init__(self, record: Record, outer: Block | None) -> None:
         self.record: Record | None = record
         self.outer = outer
+        self.on_call: Callable[[Any], None] | None = None
+        """Is told of each call before it begins. ``transact`` sets it, so calls outside a block pay nothing for it."""
+        if outer is not None:
+            self.on_call = outer.on_call
 
     def records(self) -> list[Record]:
         """Return the records of this block and of those around it, if they are still open."""
         outer = [] if self.outer is None else self.outer.records()
         return outer if self.record is None else [self.record, *outer]
 
+    def close(self) -> None:
+        self.record = None
+        self.on_call = None
+        # A generator's block may be left in another task.
+        if current_block.get() is self:
+            current_block.set(self.outer)
+
 
 current_block: Final[ContextVar[Block | None]] = ContextVar("actorkit_writes", default=None)
+
+
+def open_block(record: Record) -> Block:
+    outer = current_block.get()
+    while outer is not None and outer.record is None:
+        outer = outer.outer
+    block = Block(record, outer)
+    current_block.set(block)
+    return block
 
 
 def cover_run(pid: PersistenceId, target: object) -> None:
@@ -273,21 +293,14 @@ class Writes:
     def __enter__(self) -> Self:
         if self._block is not None:
             raise RuntimeError("This writes() block is already open. Call actorkit.writes() again for a nested one.")
-        outer = current_block.get()
-        while outer is not None and outer.record is None:
-            outer = outer.outer
-        self._block = Block(self._record, outer)
-        current_block.set(self._block)
+        self._block = open_block(self._record)
         return self
 
     def __exit__(self, *error: object) -> None:
         block = self._block
         assert block is not None
         self._block = None
-        block.record = None
-        # A generator's block may be left in another task.
-        if current_block.get() is block:
-            current_block.set(block.outer)
+        block.close()
 
 
 def writes(*earlier: str) -> Writes:

@@ -246,6 +246,8 @@ class Call(CoroutineLike[R]):
 
     def begin_in(self, block: Block) -> asyncio.Future[Any]:
         """Begin the call, and record it in a ``writes`` block."""
+        if block.on_call is not None:
+            block.on_call(self)
         records = block.records()
         has_key = self.key is not None
         for record in records:

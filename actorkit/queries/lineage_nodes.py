@@ -15,6 +15,7 @@ from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, 
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import EXPLANATIONS, Participant, StoredTransaction
+from actorkit.transactions.records import handlers_of
 from actorkit.workflow.events import (
     Began,
     Ended,
@@ -110,7 +111,7 @@ def transaction_node(transaction: StoredTransaction, record: Recorded, children:
         id=next((child.id for child in children if child.id), ""),
         entity="",
         transaction=transaction.summary.id,
-        command="+".join(call.handler for call in transaction.record.calls),
+        command="+".join(handlers_of(transaction.record.calls)),
         via=_via(metadata, is_run=False),
         status="done" if rejection is None else "rejected",
         reason="" if rejection is None else str(rejection),

@@ -37,6 +37,7 @@ class RecordedTransact:
         self._outcomes: dict[bytes, bytes] = {}
         """The outcome of each read, by its fingerprint."""
         self.services = system.region.services
+        self.transact_advice = system.region.transact_advice
 
     async def run(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], **options: Any) -> Any:
         return await Transact(self, self._system.get, function, args, **options).run()

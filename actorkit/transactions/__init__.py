@@ -4,7 +4,7 @@
 
 - ``api``: ``atomically``, which combines calls into one call.
 - ``transact``: runs a function that reads first, on top of such a call. ``function_run``: one run of that function.
-  ``checks``: its reads as requests. ``anchors``: its idempotency key.
+  ``checks``: its reads as requests. ``anchors``: its idempotency key. ``advice``: its warnings.
 - ``coordinator``: runs a transaction for its caller. It chooses the order of the entities, and retries.
 - ``layouts``: chooses between full and compact records.
 - ``participant``: the protocol at one entity. ``work``: runs its handlers. ``rollback``: undoes them.

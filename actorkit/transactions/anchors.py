@@ -3,6 +3,9 @@
 So the anchor stores the function's outcome, as the reply of the transaction's last call (``checks.RESULT``). That
 call's digest covers the function's name and arguments. The outcome is a result, a rejection, or the indexes of the
 calls whose replies are the result. Those replies stay with their own entities, and so do not outlive an erasure.
+
+Two functions may have one name, as ``Charge.execute`` and ``Refund.execute`` do. So the call before the last, the
+*claim*, has the function's full name as its argument. Release 0.6.0 neither makes nor compares a claim.
 """
 
 from __future__ import annotations
@@ -10,17 +13,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from hashlib import blake2b
-from inspect import unwrap
+from inspect import ismethod, unwrap
 from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 import msgspec
 
-from actorkit.errors import DeclarationError, Rejected
+from actorkit.errors import DeclarationError, IdempotencyKeyReused, Rejected
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature, hints_of
+from actorkit.transactions.advice import Advice
 from actorkit.transactions.api import Item
 from actorkit.transactions.checks import RESULT, outcome_of
 from actorkit.transactions.function_run import Reply, Transaction
@@ -35,9 +39,11 @@ class NotStored(Rejected, code="actorkit.result-not-stored", remembered=False):
 
 
 class Anchor:
-    """Makes the last call of each attempt, and reads the outcome that it has stored."""
+    """Makes the last two calls of each attempt, and reads the outcome that they have stored."""
 
-    def __init__(self, anchor: object, key: str, function: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def __init__(
+        self, anchor: object, key: str, function: Callable[..., Any], args: tuple[Any, ...], advice: Advice
+    ) -> None:
         if not isinstance(anchor, EntityReference):
             raise TypeError(
                 "transact(...) needs an anchor with its idempotency key: the entity that stores the result, as in "
@@ -52,21 +58,45 @@ class Anchor:
         self.key = f"{key}@{self._pid}"
         if len(self.key) > _KEY_MAX_CHARS:
             self.key = blake2b(self.key.encode(), digest_size=32).hexdigest()
+        self._function = function
+        self._advice = advice
+        self._name = f"{function.__module__}.{getattr(function, '__qualname__', function.__name__)}"
+        self._claim = Item(self._pid, _handler_of(_claim), (self._name,), outcome_of(b"", None), 0)
+        self._claim_digest = self._claim.handler.signature.digest(self._claim.args)
+        advice.keyed[self._claim_digest] = self._name
+        hidden = _hidden_inputs(function)
+        if hidden:
+            why = f"The key does not cover {hidden}. A call with other values gets the first result, and does nothing."
+            advice.warn_of_key(function, why, "Define the function in a module, and pass its values to transact(...).")
 
-    def for_result(self, result: object) -> Item:
+    def for_result(self, result: object) -> list[Item]:
         encoded, _ = self._handler.signature.reply.store(result, f"the result of {self._handler.signature.where}")
-        return self._item(outcome_of(encoded, None))
+        return self._items(outcome_of(encoded, None))
 
-    def for_replies(self, indexes: int | list[int]) -> Item:
-        return self._item(_INDEXES + msgspec.msgpack.encode(indexes))
+    def for_replies(self, indexes: int | list[int]) -> list[Item]:
+        return self._items(_INDEXES + msgspec.msgpack.encode(indexes))
 
-    def for_error(self, error: Exception) -> Item:
+    def for_error(self, error: Exception) -> list[Item]:
         if isinstance(error, Rejected) and error.remembered:
-            return self._item(outcome_of(b"", error))
-        return self._item(outcome_of(b"", NotStored()))
+            return self._items(outcome_of(b"", error))
+        return self._items(outcome_of(b"", NotStored()))
 
-    def _item(self, outcome: bytes) -> Item:
-        return Item(self._pid, self._handler, self._args, outcome, len(outcome) + 4 * len(self._pid.id))
+    def _items(self, outcome: bytes) -> list[Item]:
+        return [self._claim, Item(self._pid, self._handler, self._args, outcome, len(outcome) + 4 * len(self._pid.id))]
+
+    def check_claim(self, record: TransactionRecord) -> None:
+        """Refuse the record of another function. One that this node has never run may be this one before a move."""
+        claims = [each.digest for each in record.calls[-2:-1] if each.handler == RESULT and each.digest]
+        if not claims or claims[0] == self._claim_digest:
+            return
+        remedy = "Give each piece of work its own key."
+        other = self._advice.keyed.get(claims[0])
+        if other is not None:
+            raise IdempotencyKeyReused(
+                f"The idempotency key {self.key!r} belongs to {other}, not to {self._name}. {remedy}"
+            )
+        why = "The call got the stored result of a function with this name in another class or module, and did nothing."
+        self._advice.warn_of_key(self._function, why, f"{remedy} If a deploy has only moved the function, all is well.")
 
     def result_in(self, record: TransactionRecord, replies: Callable[[int | list[int]], Any]) -> Any:
         """Return the stored result. ``replies`` decodes those of the record's calls."""
@@ -74,6 +104,22 @@ class Anchor:
         if outcome.startswith(_INDEXES):
             return replies(msgspec.msgpack.decode(outcome[1:], type=int | list[int]))
         return self._handler.signature.reply.decode(outcome[1:])
+
+
+def _claim(tx: Transaction, function: str) -> None:
+    """The signature of a claim. Its names are part of the stored digest."""
+
+
+def _hidden_inputs(function: Callable[..., Any]) -> str:
+    """Name the values beside its arguments in which two functions with one full name can differ, if there are any."""
+    if ismethod(function):
+        return "the object that the method is bound to"
+    inner = unwrap(function)
+    if getattr(inner, "__closure__", None):
+        return f"the variables of the closure ({', '.join(inner.__code__.co_freevars)})"
+    if "<locals>" in getattr(inner, "__qualname__", "") and (inner.__defaults__ or inner.__kwdefaults__):
+        return "the defaults of a nested function"
+    return ""
 
 
 @lru_cache(256)

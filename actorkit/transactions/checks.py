@@ -6,6 +6,7 @@ change the outcome causes no conflict. Checks have negative indexes: they run be
 any other, and the stored record omits them.
 
 The *result* is the last call of a transaction with an idempotency key. It stores the function's outcome at the anchor.
+The *claim* before it has the same handler; see ``anchors.py``.
 """
 
 from __future__ import annotations

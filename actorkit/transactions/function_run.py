@@ -110,7 +110,7 @@ class FunctionRun:
         self._reads: dict[tuple[object, ...], Read] = {}
         self._indexes: dict[object, int] = {}
         self._replies: dict[object, int | list[int]] = {}
-        self._has_ended = False
+        self.has_ended = False
         self.added: list[Item] = []
         self.made: list[Call[Any]] = []
         """The commands that the function has created."""
@@ -152,7 +152,7 @@ class FunctionRun:
 
     def end(self) -> TypeError | None:
         """End the run. Return an error if the function has created a command and dropped it."""
-        self._has_ended = True
+        self.has_ended = True
         dropped = [call for call in self.made if call.progress == "made"]
         for call in dropped:
             call.close()
@@ -216,7 +216,7 @@ class FunctionRun:
         return item_of(call, None, "tx.add")
 
     def _why_refused(self, call: Call[Any]) -> str:
-        if self._has_ended:
+        if self.has_ended:
             return "comes after the transaction's function has returned. Await all its tasks before it returns."
         if call.target is not self and call.target is not self._node:
             return "belongs to another system, client or run of the function. Get its reference from tx.get(...)."

@@ -15,7 +15,7 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.history import HistoryEntry
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
-from actorkit.transactions.records import Layout, Share, TransactionRecord, is_transaction_id, record_in
+from actorkit.transactions.records import Layout, Share, TransactionRecord, handlers_of, is_transaction_id, record_in
 from actorkit.transactions.shares import promise_of, record_at, transaction_id
 
 Status = Literal["stored", "unchanged", "promised", "removed", "unreadable"]
@@ -126,7 +126,7 @@ async def read_transaction(store: Store, record: Recorded) -> StoredTransaction 
     events: dict[str, list[Recorded]] = {}
     for index in dict.fromkeys([*(call.share for call in described.calls), *range(len(described.shares))]):
         share = described.shares[index]
-        calls = [call.handler for call in described.calls if call.share == index]
+        calls = handlers_of(described.calls_of(share.stream))
         status, found = await _find(store, id, share, record)
         events[share.stream] = found
         versions = (share.after + 1, share.after + share.events) if share.events else (None, None)

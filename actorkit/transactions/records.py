@@ -20,6 +20,7 @@ from msgspec.structs import astuple, replace
 
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome
+from actorkit.transactions.checks import RESULT
 
 ID_PREFIX: Final = "tx:"
 _NONE: Final = b"\xc0"
@@ -152,6 +153,14 @@ def joined(stored: Mapping[str, TransactionRecord]) -> TransactionRecord | None:
         else:
             return None
     return replace(listing, calls=tuple(calls))
+
+
+def handlers_of(calls: Sequence[CallRecord]) -> list[str]:
+    """Return the names to show for these calls. An anchor's claim and result count as one."""
+    names = [call.handler for call in calls]
+    if names[-2:] == [RESULT, RESULT]:
+        names.pop()
+    return names
 
 
 def is_transaction_id(command_id: str) -> bool:

@@ -20,7 +20,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from actorkit._util.backoff import backoff_s
-from actorkit.errors import CallError, DeclarationError, HandlerFailed, RecoveryFailed, Unavailable
+from actorkit.errors import CallError, DeclarationError, HandlerFailed, OutcomeUnknown, RecoveryFailed, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.commands import Method
@@ -29,13 +29,14 @@ from actorkit.persistence.kinds import CHECKED_SNAPSHOT, CHECKED_TRANSACTION
 from actorkit.persistence.records import decode_outcome
 from actorkit.remoting.handshake import Since
 from actorkit.serialization.plain import ATOMS, Walk, is_plain
+from actorkit.transactions.advice import Advice
 from actorkit.transactions.anchors import Anchor, NotStored
 from actorkit.transactions.api import TRANSACTION_TYPE, Item, check_size
 from actorkit.transactions.checks import RESULT, Stale
 from actorkit.transactions.function_run import FunctionRun, Read, Reply, Transaction
 from actorkit.transactions.hops import HOP_SIGNATURE, pid_of
 from actorkit.transactions.records import TransactionRecord
-from actorkit.write_tokens import current_block
+from actorkit.write_tokens import Record, current_block, open_block
 
 if TYPE_CHECKING:
     from actorkit.persistence.handling.services import EntityServices
@@ -46,6 +47,10 @@ _RUN_MIN_S: Final = 0.1
 """Another run needs this much time. If the deadline cut its commit short, the outcome would be unknown."""
 _UNEXPLAINED_MAX: Final = 5
 """A query whose outcome has changed this often while its entity has not, will never match."""
+_STARVED: Final = (
+    "If that entity is busy, let one of its commands decide instead of reading it, or ask a query whose reply seldom "
+    "changes. If the reply has the time or a random value, leave that out"
+)
 
 # The calls are never sent whole, so the signature has no use.
 _WRITING: Final = Handler(CHECKED_TRANSACTION, HOP_SIGNATURE, "transact", None)
@@ -56,6 +61,7 @@ class Node(Protocol):
     """The members of ``Region`` that ``transact`` uses."""
 
     services: EntityServices
+    transact_advice: Advice
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]: ...
 
@@ -91,16 +97,30 @@ class Transact:
         self._anchor: Anchor | None = None
         self._key: str | None = None
         if idempotency_key is not None:
-            self._anchor = Anchor(anchor, idempotency_key, function, args)
+            self._anchor = Anchor(anchor, idempotency_key, function, args, node.transact_advice)
             self._key = self._anchor.key
         self._loop = node.services.loop
         self._deadline = self._loop.time() + (deadline_s or node.services.settings.deadline_default_s)
         self._unexplained = Counter[str]()
+        self._conflicts = Counter[str]()
+        """For each query, the number of commits at which it was stale."""
 
     async def run(self) -> Any:
         """Run the function until its reads hold at the commit."""
         self._refuse_older_nodes()
-        conflicts = 0
+        try:
+            return await self._run_until_current()
+        except (Unavailable, OutcomeUnknown) as error:
+            # The deadline may pass in a pause, a read, the function or a commit, whose error hides the conflicts.
+            if self._conflicts and type(error) in (Unavailable, OutcomeUnknown):
+                [(query, count)] = self._conflicts.most_common(1)
+                error.why = (
+                    f"{error.why.rstrip('.')}. The reply of {query} had changed at {count} of its commits. {_STARVED}"
+                )
+                error.args = (error.target, error.why)
+            raise
+
+    async def _run_until_current(self) -> Any:
         while True:
             run = FunctionRun(self._get, self._node, self._send)
             result, raised = await self._run_function(run)
@@ -112,8 +132,7 @@ class Transact:
                     raise
                 read = reads[stale.call_index]
                 version = stale.details["version"]
-            conflicts += 1
-            await self._back_off(conflicts, read, version)
+            await self._back_off(read, version)
 
     def _refuse_older_nodes(self) -> None:
         older = self._node.owners_before(Since.CHECKED_READS)
@@ -126,6 +145,9 @@ class Transact:
         result = None
         raised: Exception | None = None
         timeout = asyncio.timeout_at(self._deadline)
+        # The function's own tasks inherit the block, but the handlers that it calls do not.
+        block = open_block(Record())
+        block.on_call = partial(self._note_call, run, block.on_call)
         try:
             async with timeout:
                 result = await self._function(Transaction(run), *_copy_of(self._args))
@@ -133,12 +155,23 @@ class Transact:
             raised = error
         finally:
             dropped = run.end()
+            block.close()
         if timeout.expired():
             raise Unavailable(self._name, "its deadline has passed before its function returned") from raised
         for first in (run.failure, raised, dropped):
             if first is not None:
                 return None, first
         return result, None
+
+    def _note_call(self, run: FunctionRun, outer: Callable[[Any], None] | None, call: Call[Any]) -> None:
+        """Warn of a call that bypasses ``tx``. ``outer`` does so for a transaction in whose function this one runs."""
+        if call.target is run and outer is not None:
+            outer(call)
+        elif call.target is not run and not run.has_ended:
+            name = f"{call.pid}.{call.handler.name}"
+            if call.handler.kind.is_transaction:
+                name = f"another transaction, with {call.pid.id}"
+            self._node.transact_advice.warn_of_outside_call(self._function, name, writes=call.handler.kind.writes)
 
     async def _commit(self, run: FunctionRun, reads: list[Read], result: Any, raised: Exception | None) -> Any:
         """Check the reads, and run the added calls. Raises ``Stale`` if the function must run again."""
@@ -174,15 +207,15 @@ class Transact:
         if raised is not None:
             if anchor is None:
                 return []
-            return [anchor.for_error(raised)]
+            return anchor.for_error(raised)
         _check_is_value(result)
         calls = list(run.added)
         if isinstance(result, Reply):
             indexes = run.indexes_in(cast("object", result))
             if anchor is not None:
-                calls.append(anchor.for_replies(indexes))
+                calls.extend(anchor.for_replies(indexes))
         elif anchor is not None:
-            calls.append(anchor.for_result(result))
+            calls.extend(anchor.for_result(result))
         return calls
 
     async def _send(self, items: Sequence[Item], key: str | None = None) -> TransactionRecord:
@@ -205,6 +238,7 @@ class Transact:
     def _result_in(self, record: TransactionRecord, run: FunctionRun, result: Any) -> Any:
         """Return the result, or raise the stored rejection. With a key, the record may be that of another attempt."""
         if self._anchor is not None:
+            self._anchor.check_claim(record)
             _cover(record)
         if record.rejected is not None:
             raise self._rejection_in(record, record.rejected)
@@ -233,9 +267,10 @@ class Transact:
         handler = self._node.handler(pid_of(record.shares[call.share].stream).type, call.handler)
         return handler.signature.reply.decode(call.reply)
 
-    async def _back_off(self, conflicts: int, stale: Read, version: int) -> None:
+    async def _back_off(self, stale: Read, version: int) -> None:
         """Pause after a conflict, at which the entity had this version. Raise if another run has no chance."""
         query = f"{stale.check.pid}.{stale.check.handler.name}"
+        self._conflicts[query] += 1
         if version == stale.version:
             self._unexplained[query] += 1
         if self._unexplained[query] >= _UNEXPLAINED_MAX:
@@ -244,14 +279,9 @@ class Transact:
                 "not changed. Leave the time and random values out of that reply, or pass them in as arguments."
             )
         chance = int(self._node.services.new_id()[:4], 16) / 0x10000
-        pause_s = chance * backoff_s(conflicts, _BACKOFF_FIRST_S, _BACKOFF_MAX_S)
+        pause_s = chance * backoff_s(self._conflicts.total(), _BACKOFF_FIRST_S, _BACKOFF_MAX_S)
         if self._loop.time() + pause_s + _RUN_MIN_S >= self._deadline:
-            raise Unavailable(
-                self._name,
-                f"a reply that it had read changed before each of its {conflicts} commits, last that of {query}. If "
-                "many callers change that entity, let one of its commands decide instead of reading it. If the reply "
-                "has the time or a random value, leave that out",
-            )
+            raise Unavailable(self._name, "its conflicts have lasted until its deadline")
         await asyncio.sleep(pause_s)
 
 

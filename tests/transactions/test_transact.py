@@ -383,7 +383,7 @@ def test_the_deadline_ends_endless_conflicts_and_a_function_that_hangs():
             tx.add(tx.get(Wallet, "b").deposit(1))
             await asyncio.Event().wait()
 
-        with pytest.raises(Unavailable, match=r"last that of transactions.Wallet/a.balance. If many callers"):
+        with pytest.raises(Unavailable, match=r"transactions.Wallet/a.balance.*commands decide"):
             await system.transact(unlucky, deadline_s=1)
         with pytest.raises(Unavailable, match="deadline has passed before its function returned"):
             await system.transact(hangs, deadline_s=1)
