@@ -40,7 +40,7 @@ _LANE_FROM_S: Final = 2.5
 _LANE_FACTOR: Final = 4
 """Deadlines from 2.5 to 10 s share a lane, and so do those from 10 to 40 s."""
 _REFUSALS_MAX: Final = 256
-"""The most refusals in one slot. Each takes some time too."""
+"""The most refusals in one slot, beyond one for each item that has arrived in the last. Each takes some time too."""
 
 
 class _Waiting(NamedTuple, Generic[T]):
@@ -111,6 +111,7 @@ class Backlog(Generic[T]):
         self._gates: dict[Hashable, float] = {}
         """The rest of each gate's room in this slot. A gate that is missing sets no limit."""
         self._slot_s = -inf
+        self._arrivals = 0
 
     def __len__(self) -> int:
         return self._length
@@ -173,6 +174,7 @@ class Backlog(Generic[T]):
         times = begun_s, within_s, extra_share
         waiting = _Waiting(place_s, self._number, item, channel, *times, weight, lane.length, lane, own)
         self._last[channel] = waiting
+        self._arrivals += 1
         self._length += weight
         lane.length += weight
         heappush(lane.heap, waiting)
@@ -202,8 +204,10 @@ class Backlog(Generic[T]):
         # An item that is started may add others, which must not overtake those that wait.
         self._room = 0
         refusals = 0
+        refusals_max = _REFUSALS_MAX + self._arrivals
+        self._arrivals = 0
         turns = deque(sorted(self._lanes.values(), key=lambda lane: lane.served))
-        while turns and refusals < _REFUSALS_MAX:
+        while turns and refusals < refusals_max:
             lane = turns.popleft()
             room = min(quota, self._gates.get(lane.gate, inf))
             if lane.heap and lane.is_oldest_late(now_s, room):

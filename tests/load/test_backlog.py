@@ -138,6 +138,15 @@ def test_a_channel_that_once_waited_at_a_gate_does_not_escape_the_short_patience
     assert refused[-2:] == ["second", "third"]
 
 
+def test_refusals_keep_up_with_a_flood():
+    backlog = Backlog(start=lambda item: True, refuse=lambda item, gate: True)
+    for now_s in range(20):
+        for number in range(1_000):
+            backlog.add(number, None, begun_s=now_s, within_s=5)
+        backlog.begin_slot(now_s + 1, 10)
+        assert len(backlog) <= 4_000, "no item waits until its deadline"
+
+
 @pytest.mark.parametrize(("queued_s", "other_work_s"), [(0.0, 0.2), (0.19, 0.0)])
 def test_calls_that_have_waited_at_their_entities_are_no_other_work(queued_s, other_work_s):
     pace = Pace(16)

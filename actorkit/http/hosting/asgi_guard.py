@@ -10,7 +10,15 @@ from typing import Final, TypeAlias
 
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.failures import encode_problem, log_failure
-from actorkit.http.hosting.host import ANSWERED, Host, close_code, close_reason, is_expected, problem_in_route, too_large
+from actorkit.http.hosting.host import (
+    ANSWERED,
+    Host,
+    close_code,
+    close_reason,
+    is_expected,
+    problem_in_route,
+    too_large,
+)
 from actorkit.http.streams import EVENT_STREAM
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
