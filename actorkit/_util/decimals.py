@@ -28,7 +28,9 @@ class _NodeDecimals(threading.local):
 
     def run(self, function: Callable[..., R], *args: Any) -> R:
         """Call a function in the node's context. Without a node, as in ``given``, the caller's context stays."""
-        loop = self._loop and self._loop()
+        loop = None
+        if self._loop is not None:
+            loop = self._loop()
         if self.context is None or loop is None or not loop.is_running():
             return function(*args)
         callers = getcontext()

@@ -33,6 +33,6 @@ def current_system() -> ActorSystem:
         raise ConfigurationError(
             "current_system() works only in the routes and the lifespan of an application that `actorkit node --api` "
             "serves. To have the system earlier, or under another server, build the application in a function: "
-            "`def api(system): ...`."
+            "`def api(system): ...`. In a test, wrap the application with actorkit.testing.hosted()."
         )
     return node.system

@@ -4,6 +4,7 @@
   stored events stay readable.
 - Workflows: `killed_everywhere` crashes a run at every point, `replayed_everywhere` checks determinism, and `faked`
   replaces a step.
+- Routes: `hosted` wraps an ASGI application for a test client.
 - Whole systems: the pytest fixtures `actor_system` and `simulated_cluster` provide `ActorSystems` and
   `SimulatedClusters`, on virtual time. `Probe` is a plain actor that records its messages. `Release` loads another
   release of your application, to test a deploy.
@@ -20,6 +21,7 @@ from actorkit.testing.fakes import faked
 from actorkit.testing.given import OLD_NAMES as _OLD_NAMES
 from actorkit.testing.given import Given, Then, given
 from actorkit.testing.golden import golden_events
+from actorkit.testing.hosting import hosted
 from actorkit.testing.killing import Deaths, killed_everywhere
 from actorkit.testing.probe import Probe
 from actorkit.testing.releases import Release
@@ -40,6 +42,7 @@ __all__ = [
     "faked",
     "given",
     "golden_events",
+    "hosted",
     "killed_everywhere",
     "replayed_everywhere",
     "to",
