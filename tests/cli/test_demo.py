@@ -4,25 +4,19 @@ from __future__ import annotations
 
 import json
 import shlex
-import subprocess
-import sys
-import tomllib
 import urllib.request
-import venv
-import zipfile
-from importlib.metadata import distribution
 from pathlib import Path
 
 import psutil
 import pytest
 from click.testing import CliRunner
-from packaging.requirements import Requirement
 
 from actorkit.cli.main import main
 from examples.capacity_service.process.command_line import cli
 from examples.capacity_service.process.program import Program
 from tests.capacity_service.ports import three_free_ports
-from tests.cli.processes import PROJECT, finished, started, write_shop
+from tests.cli.processes import finished, started, write_shop
+from tests.support.wheels import install_wheel
 
 
 @pytest.mark.parametrize("command", [[], ["node"], ["cluster"], ["analytics"]])
@@ -52,31 +46,6 @@ def test_a_wrong_option_of_the_demo_is_one_line() -> None:
 def test_a_hint_has_no_password(url: str, shown: str) -> None:
     hint = Program("shop", ("/bin/shop",), "shop").hint("--journal", url)
     assert shlex.split(hint) == ["/bin/shop", "--journal", shown]
-
-
-def install_wheel(directory: Path) -> Path:
-    """Installs the wheel into a new environment with links to the base dependencies only. Returns the script."""
-    subprocess.run(
-        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory], cwd=PROJECT, check=True
-    )
-    [wheel] = directory.glob("*.whl")
-    with zipfile.ZipFile(wheel) as archive:
-        top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-    assert top_level == {"actorkit", "_actorkit_alembic.py", "_actorkit_main.py", "pytest_actorkit.py"}
-    venv.create(directory / "env", symlinks=True)
-    pip = [sys.executable, "-m", "pip", "--python", directory / "env/bin/python"]
-    subprocess.run([*pip, "install", "--no-deps", "--no-index", "--ignore-installed", wheel], check=True)
-    [site] = directory.glob("env/lib/*/site-packages")
-    wanted = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
-    while wanted:
-        requirement = Requirement(wanted.pop())
-        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
-            found = distribution(requirement.name)
-            wanted += found.requires or []
-            for name in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
-                if not (site / name).exists():
-                    (site / name).symlink_to(found.locate_file(name))
-    return directory / "env/bin/actorkit"
 
 
 @pytest.mark.slow

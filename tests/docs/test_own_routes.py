@@ -1,34 +1,81 @@
-"""The guide's FastAPI shop runs on two nodes through a restart, while another client keeps writing."""
+"""The guide's starter project works outside the checkout, and loses no request when one of two nodes restarts."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 import sys
+import tomllib
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import environment
+from tests.cli.processes import PROJECT, environment, finished, started
+from tests.docs import pages
 from tests.docs.pages import blocks, save_files, shows
 from tests.processes.ports import free_port
 from tests.support.programs import required
 from tests.support.waiting import PATIENCE_S, block_until
+from tests.support.wheels import build_wheel, install, install_wheel
 
 PAGE = "how-to/own-routes.md"
-*STEPS, STOP, _ = blocks(PAGE, "sh")
-*ANSWERS, _ = blocks(PAGE, "text")
+STARTER = PROJECT / "examples/starter"
+_, *STEPS, STOP, _, CHECK = blocks(PAGE, "sh")
+*ANSWERS, VALID = blocks(PAGE, "text")
 
 
 def test_under_thirty_lines_are_not_the_shops_own() -> None:
-    shop = blocks(PAGE)[0]
+    shop = "".join(path.read_text() for path in STARTER.glob("market/*.py"))
     glue = [line for line in shop.splitlines() if "import" in line or "FastAPI" in line]
-    glue += "".join([*blocks(PAGE, "toml"), *STEPS, STOP]).splitlines()
-    assert len(glue) < 30
+    glue += "".join([(STARTER / "development.toml").read_text(), *STEPS, STOP]).splitlines()
+    assert len([line for line in glue if line]) < 30
+
+
+def test_the_starter_has_under_200_lines_of_python() -> None:
+    assert sum(path.read_text().count("\n") for path in STARTER.glob("*/*.py")) < 200
+
+
+@pytest.mark.slow
+def test_the_aiohttp_application_is_accepted(tmp_path: Path) -> None:
+    shutil.copytree(STARTER, tmp_path, dirs_exist_ok=True)
+    save_files(PAGE, tmp_path)
+    assert shows(pages.shell(CHECK, tmp_path), VALID)
+
+
+@pytest.mark.slow
+@pytest.mark.cpu_max_s(20)
+def test_a_copy_installs_with_the_wheel_passes_its_tests_and_serves(tmp_path: Path) -> None:
+    copy = shutil.copytree(STARTER, tmp_path / "copy")
+    project = tomllib.loads((copy / "pyproject.toml").read_text())["project"]
+    actorkit = install_wheel(tmp_path, *project["dependencies"], *project["optional-dependencies"]["test"])
+    install(build_wheel(copy, copy / "dist"), tmp_path)
+    dockerfile = (copy / "Dockerfile").read_text()
+    for sources in re.findall(r"^COPY (.*) \S+$", dockerfile, re.MULTILINE):
+        assert all((copy / source).exists() for source in sources.split())
+    shutil.rmtree(copy / "market")  # Only the installed package is left to import.
+
+    tested = finished([str(actorkit.with_name("python")), "-m", "pytest"], copy, installed=True)
+    assert tested.returncode == 0, tested.stdout + tested.stderr
+    assert "2 passed" in tested.stdout
+
+    port = free_port()
+    command = [str(actorkit), *json.loads(dockerfile.partition("\nCMD ")[2])]
+    command += [
+        "--journal=sqlite:///market.db",
+        f"--http=127.0.0.1:{port}",
+        "--listen=127.0.0.1:0",
+        "--leave-delay-s=0",
+    ]
+    with started(command, copy, installed=True) as node:
+        block_until(lambda: node.poll() is not None or add_a_pen([port]) == 1)
+        assert node.poll() is None, node.stderr.read()
+    assert node.returncode == 0
 
 
 def add_a_pen(ports: list[int]) -> int | None:
@@ -50,7 +97,7 @@ def add_a_pen(ports: list[int]) -> int | None:
 @pytest.mark.cpu_max_s(20)
 def test_the_shop_loses_no_request_in_a_restart(tmp_path: Path) -> None:
     required("curl")
-    save_files(PAGE, tmp_path)
+    shutil.copytree(STARTER, tmp_path, dirs_exist_ok=True)
     ports = [free_port(), free_port()]
     script = "".join([*STEPS, "touch restarted; read go_on\n", STOP])
     script = script.replace(":8001", f":{ports[0]}").replace(":8002", f":{ports[1]}")

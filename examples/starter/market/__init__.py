@@ -1,0 +1,1 @@
+"""A shop that sells items for credit."""
