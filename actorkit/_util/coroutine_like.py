@@ -4,7 +4,6 @@ They cannot inherit from ``Coroutine``. A compiled class shares the cache of its
 take every coroutine for one of its instances.
 """
 
-import asyncio
 import inspect
 import sys
 from collections.abc import Coroutine
@@ -26,7 +25,7 @@ else:
 
 
 def looks_async(function: R) -> R:
-    """Mark a function that returns a coroutine, or a class whose instances do so when they are called.
+    """Mark a plain function that returns a coroutine, so that ``inspect.iscoroutinefunction`` accepts it.
 
     Starlette runs an unmarked background task in a thread, and never awaits its result.
     """
@@ -34,6 +33,7 @@ def looks_async(function: R) -> R:
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(marked)
     else:
-        # Python 3.11 has no public name for the mark.
-        marked._is_coroutine = vars(asyncio.coroutines)["_is_coroutine"]  # noqa: SLF001
+        # In Python 3.11 an instruction creates a coroutine, so the flag alone does not change what a call does.
+        code = marked.__code__
+        marked.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
     return function
