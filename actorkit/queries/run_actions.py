@@ -17,7 +17,7 @@ from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.handling.key_filter import keys_window_us
-from actorkit.workflow.model.failures import EXHAUSTED
+from actorkit.workflow.model.failures import HoldCause, cause_of_hold
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
 from actorkit.workflow.model.texts import storable
@@ -27,7 +27,7 @@ from actorkit.workflow.runner.host import RunHost
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import ListedRun
-from actorkit.workflow.storage.status import paused_text
+from actorkit.workflow.storage.status import shows_pause
 from actorkit.workflow.storage.stored_state import stored_state
 
 P = ParamSpec("P")
@@ -106,8 +106,8 @@ async def retry(run: Target) -> Sequence[str]:
     status = await run.status(OPEN_PHASES)
     # Only a key makes the journal record a retry, and so its operator.
     run = run._replace(key=run.key or token_hex(16))
-    is_paused = status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
-    is_exhausted = status.why.startswith(EXHAUSTED) and not is_paused
+    is_paused = shows_pause(status)
+    is_exhausted = cause_of_hold(status.why) is HoldCause.EXHAUSTED and not is_paused
     try:
         await run.command(RunEntity.unpause if is_exhausted else RunEntity.resume)
     except IdempotencyKeyReused:
@@ -132,7 +132,7 @@ async def cancel(run: Target) -> Sequence[str]:
     """Cancels a run, which compensates its steps."""
     status = await run.status(OPEN_PHASES)
     await run.command(RunEntity.cancel)
-    if status.phase not in (Phase.HELD, Phase.PAUSED) or status.why.startswith(EXHAUSTED):
+    if status.phase not in (Phase.HELD, Phase.PAUSED) or cause_of_hold(status.why) is HoldCause.EXHAUSTED:
         return ()
     once = "its code is fixed" if status.phase == Phase.HELD else "it is resumed"
     return [f"The run is {status.phase}, so it will be cancelled once {once}. To end it now, use `terminate`."]

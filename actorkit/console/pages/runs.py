@@ -23,7 +23,7 @@ from actorkit.queries.values import decoded, microseconds_of
 from actorkit.transactions.history import read_transaction
 from actorkit.workers import PoolStep
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
-from actorkit.workflow.model.failures import EXHAUSTED
+from actorkit.workflow.model.failures import HoldCause, cause_of_hold
 from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState
 from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, newest_runs
 
@@ -188,7 +188,11 @@ def _actions(state: RunState) -> list[str]:
         return ["close", "fork"]
     if state.is_over:
         return ["fork"]
-    held = ["resume" if state.why.startswith(EXHAUSTED) else "retry", "rewind"] if state.phase == Phase.HELD else []
+    held = (
+        ["resume" if cause_of_hold(state.why) is HoldCause.EXHAUSTED else "retry", "rewind"]
+        if state.phase == Phase.HELD
+        else []
+    )
     return list(
         dict.fromkeys([*held, "pause" if state.pause is None else "resume", "signal", "fork", "cancel", "terminate"])
     )

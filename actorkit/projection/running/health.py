@@ -59,6 +59,11 @@ class Problem(NamedTuple):
     text: str
 
 
+def is_temporary(report: str) -> bool:
+    """Returns whether a stored report is that of a problem which passes without an operator."""
+    return report.startswith(WAITS)
+
+
 def journal_problem(
     state: sa.Row[Any], positions: Mapping[int, int], store: Store, heads: Mapping[int, int]
 ) -> Problem | None:
@@ -420,7 +425,7 @@ class Health:
         reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()
         if state.problem == text:
             return
-        if not text and not reported and state.problem.startswith(WAITS):
+        if not text and not reported and is_temporary(state.problem):
             # Another process is waiting. It may have ended since, and otherwise it writes its report again.
             if now_s < self._clear_again_s:
                 return

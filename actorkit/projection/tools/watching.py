@@ -15,7 +15,7 @@ from actorkit.journal.protocols import Store
 from actorkit.projection.database.kept import LETTER, STATE, WAITING
 from actorkit.projection.database.progress import Progress, covers
 from actorkit.projection.logs.reading import heads_of
-from actorkit.projection.running.health import WAITS, ProjectionStopped, journal_problem, stored_problem
+from actorkit.projection.running.health import ProjectionStopped, is_temporary, journal_problem, stored_problem
 from actorkit.projection.running.letters import letters_text
 
 _POLL_S: Final = 0.25
@@ -47,7 +47,7 @@ async def wait_for(
         report("records", done, sum(goal.values()))
         if done != last:
             last, since_s = done, time.monotonic()
-        needs_operator = state.problem and not state.problem.startswith(WAITS)
+        needs_operator = state.problem and not is_temporary(state.problem)
         is_stalled = time.monotonic() > since_s + (_PROBLEM_S if needs_operator else _STALLED_S)
         # A letter in another state is about to be retried or dropped.
         is_done = covers(positions, goal) and all(each == "parked" for each in waiting) and (is_shown or bool(waiting))
@@ -69,6 +69,6 @@ def _count(positions: Mapping[int, int], goal: Mapping[int, int]) -> int:
 def _why_stalled(state: sa.Row[Any]) -> str:
     if state.state == "paused":
         return f"is paused. Run `actorkit projection resume {state.name}`."
-    if state.problem.startswith(WAITS):
+    if is_temporary(state.problem):
         return f"is stalled: {state.problem}."
     return f"is stopped: {state.problem}." if state.problem else "is stalled. Is a process running it?"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from enum import Enum, auto
 from typing import Final, TypeVar, cast
 
 from actorkit.errors import (
@@ -30,6 +31,9 @@ KEEPS_DYING: Final = "a step keeps losing its process on a worker"
 EXHAUSTED: Final = "a step has used all its attempts"
 """The prefix of the reason for holding a run, if a step has ``hold=True``."""
 
+TOO_LONG: Final = "its history has grown too long"
+"""The prefix of the reason for holding a run that has reached ``outcomes_max``."""
+
 FAILING_MIN_US: Final = 60_000_000
 """A step that has failed for so long needs attention."""
 
@@ -40,6 +44,26 @@ _PERMANENT_IN_HANDLER: Final = re.compile(
 )
 _MARK: Final = "_actorkit_is_permanent"
 _CAUSES_MAX: Final = 1_000
+
+
+class HoldCause(Enum):
+    """Why a run is held, as far as that changes how the run is treated."""
+
+    CRASHES = auto()
+    EXHAUSTED = auto()
+    TOO_LONG = auto()
+    OTHER = auto()
+
+
+def cause_of_hold(why: str) -> HoldCause:
+    """Return the cause behind the reason of a held run. Journals store only that text, so never reword a prefix."""
+    if why.startswith((KEEPS_INTERRUPTING, KEEPS_DYING)):
+        return HoldCause.CRASHES
+    if why.startswith(EXHAUSTED):
+        return HoldCause.EXHAUSTED
+    if why.startswith(TOO_LONG):
+        return HoldCause.TOO_LONG
+    return HoldCause.OTHER
 
 
 def mark_permanent(error: E) -> E:

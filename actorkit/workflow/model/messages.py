@@ -5,7 +5,7 @@ These values may travel between nodes of different releases. A field that has ``
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -15,8 +15,6 @@ from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.output import ChannelParts, Cut
-
-TOO_LONG: Final = "its history has grown too long"
 
 
 class StaleExecution(Rejected, code="actorkit.run-late", remembered=False):

@@ -58,10 +58,9 @@ from actorkit.workflow.model.answers import Receipt, closing_answers, request_id
 from actorkit.workflow.model.attributes import FORK_OF, PARENT
 from actorkit.workflow.model.beginnings import Beginning, earlier_beginnings, has_digest, without_marks
 from actorkit.workflow.model.causes import encode_cause
-from actorkit.workflow.model.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
+from actorkit.workflow.model.failures import HoldCause, cause_of_hold
 from actorkit.workflow.model.identity import seed_after_pause
 from actorkit.workflow.model.messages import (
-    TOO_LONG,
     Activity,
     Expiry,
     ForkPlan,
@@ -91,7 +90,7 @@ from actorkit.workflow.storage.transitions import WATCHERS_MAX, RunTransitions
 
 P = ParamSpec("P")
 
-_NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
+_NOT_RETRIED: Final = (HoldCause.CRASHES, HoldCause.EXHAUSTED)
 _LISTED_MAX: Final = 1_000
 _SWEEP_AGAIN: Final = timedelta(seconds=20)
 _STEP_MAX_CHARS: Final = 256
@@ -430,7 +429,7 @@ class RunEntity(
     def resume(self) -> None:
         """Wake the run, because a timer is due, a child run has ended, or an operator retries a held run."""
         state = self.state
-        if state.phase == Phase.HELD and state.why.startswith(TOO_LONG):
+        if state.phase == Phase.HELD and cause_of_hold(state.why) is HoldCause.TOO_LONG:
             self.emit(Progressed(0, b"", RULES, extends=True))
         if state.phase and not state.is_over:
             self._wake()
@@ -601,7 +600,7 @@ class RunEntity(
         if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error, progress.knows_attempts))
         phase = progress.phase
-        takes_signals = is_waiting or (phase == Phase.HELD and now.why.startswith(EXHAUSTED))
+        takes_signals = is_waiting or (phase == Phase.HELD and cause_of_hold(now.why) is HoldCause.EXHAUSTED)
         if progress.result or progress.rejection or progress.again is not None:
             if self._end(progress):
                 return True
@@ -621,7 +620,7 @@ class RunEntity(
         why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
         if is_waiting and now.failing_us:
             why = f"{now.error}; {why}"
-        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(_NOT_RETRIED))
+        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and cause_of_hold(now.why) not in _NOT_RETRIED)
         current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
         return phase != progress.phase and phase == Phase.RUNNING
 

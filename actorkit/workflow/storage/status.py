@@ -14,6 +14,11 @@ def paused_text(subject: str, reason: str) -> str:
     return f"{subject} is paused: {reason}" if reason else f"{subject} is paused"
 
 
+def shows_pause(status: RunStatus) -> bool:
+    """Return whether the run is paused, or has a pause of its own that ``status_of`` lists after another reason."""
+    return status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
+
+
 def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment, workflow: str) -> RunStatus:
     if live is not None and state.phase == Phase.RUNNING:
         now = live.activity()
