@@ -568,17 +568,49 @@ class RunEntity(
         failing_us = now.failing_us if now.failing_us and self._environment.may_mark_runs() else 0
         if progress.attributes is not None or failing_us != state.failing_us:
             self._index(failing_us)
-        if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
-            # Either way, a worker keeps a result until it is stored.
-            if progress.result and state.next is None:
-                # This is cheaper than a message. If the call is lost, the pool's next ``placed`` finds the run ended.
-                current_decision().effects = (partial(self._environment.return_tickets, returned),)
-            else:
-                self._return_tickets(returned)
-        step = now.step[:_STEP_MAX_CHARS]
-        is_waiting = progress.phase == Phase.WAITING
+        if progress.returned or state.tickets:
+            self._return_used_tickets(state, progress)
         if progress.phase == Phase.PAUSED:
             return self._end_pausing(progress)
+        step = now.step[:_STEP_MAX_CHARS]
+        self._store_waits(state, progress, step)
+        if progress.again is not None and state.next is None:
+            self._close_requests(state.signals, "restarted")
+            # Keep the first digest, because a repeated ``start`` has the run's first arguments.
+            self._begin(msgspec.structs.replace(progress.again, given=state.given), first_digest=state.digest)
+            return True
+        if progress.phase == Phase.HELD:
+            self._store_hold(state, progress, step)
+        if progress.result or progress.rejection or progress.again is not None:
+            if self._end(progress):
+                return True
+            phase = state.phase
+        else:
+            phase = self._choose_phase(state, progress)
+        if progress.wake_us:
+            self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
+        for child in progress.children:
+            # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
+            self._send(child, RunEntity.watch, self._entity.stream)
+        current_decision().attach(_row_of(state, progress, phase, step))
+        return phase != progress.phase and phase == Phase.RUNNING
+
+    def _return_used_tickets(self, state: RunState, progress: RunProgress) -> None:
+        returned = progress.returned
+        if progress.phase == Phase.DONE:
+            returned += state.tickets
+        if not returned:
+            return
+        # Either way, a worker keeps a result until it is stored.
+        if progress.result and state.next is None:
+            # This is cheaper than a message. If the call is lost, the pool's next ``placed`` finds the run ended.
+            current_decision().effects = (partial(self._environment.return_tickets, returned),)
+        else:
+            self._return_tickets(returned)
+
+    def _store_waits(self, state: RunState, progress: RunProgress, step: str) -> None:
+        now = progress.activity
+        is_waiting = progress.phase == Phase.WAITING
         continues = progress.phase == Phase.RUNNING and state.phase in (Phase.HELD, Phase.PAUSED)
         if progress.rejection:
             if now.attempt:
@@ -589,40 +621,29 @@ class RunEntity(
             self.emit(
                 Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets, failure)
             )
-        if progress.again is not None and state.next is None:
-            self._close_requests(state.signals, "restarted")
-            # Keep the first digest, because a repeated ``start`` has the run's first arguments.
-            self._begin(msgspec.structs.replace(progress.again, given=state.given), first_digest=state.digest)
-            return True
-        if progress.phase == Phase.HELD and not set(progress.tickets).issubset(state.tickets):
+
+    def _store_hold(self, state: RunState, progress: RunProgress, step: str) -> None:
+        now = progress.activity
+        if not set(progress.tickets).issubset(state.tickets):
             # Attempts on workers go on, and a later ``terminate`` or ``rewind`` must wait for them.
             self.emit(Waits(progress.waits, True, (), step, 0, progress.tickets))
-        if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
+        if (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error, progress.knows_attempts))
-        phase = progress.phase
-        takes_signals = is_waiting or (phase == Phase.HELD and cause_of_hold(now.why) is HoldCause.EXHAUSTED)
-        if progress.result or progress.rejection or progress.again is not None:
-            if self._end(progress):
-                return True
-            phase = state.phase
-        elif (is_waiting and state.pause is not None) or (
-            takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals)))
-        ):
-            phase = Phase.RUNNING
-        elif is_waiting and progress.tickets and self._has_lost_ticket:
+
+    def _choose_phase(self, state: RunState, progress: RunProgress) -> str:
+        """Return the proposed phase, or ``running`` if something has arrived that the coordinator has not seen."""
+        is_waiting = progress.phase == Phase.WAITING
+        if is_waiting and state.pause is not None:
+            return Phase.RUNNING
+        is_exhausted = progress.phase == Phase.HELD and cause_of_hold(progress.activity.why) is HoldCause.EXHAUSTED
+        takes_signals = is_waiting or is_exhausted
+        if takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals))):
+            return Phase.RUNNING
+        if is_waiting and progress.tickets and self._has_lost_ticket:
             # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.
-            phase, self._has_lost_ticket = Phase.RUNNING, False
-        if progress.wake_us:
-            self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
-        for child in progress.children:
-            # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
-            self._send(child, RunEntity.watch, self._entity.stream)
-        why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
-        if is_waiting and now.failing_us:
-            why = f"{now.error}; {why}"
-        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and cause_of_hold(now.why) not in _NOT_RETRIED)
-        current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
-        return phase != progress.phase and phase == Phase.RUNNING
+            self._has_lost_ticket = False
+            return Phase.RUNNING
+        return progress.phase
 
     def _end_pausing(self, progress: RunProgress) -> bool:
         """Store that no attempt is in flight. Return True instead if the run's own pause has changed meanwhile.
@@ -672,6 +693,19 @@ class RunEntity(
     def _send(self, run: str, method: HandlerDeclaration[RunEntity, P, None], *args: P.args, **_: P.kwargs) -> None:
         """Send a message to another run. All arguments must be given by position."""
         self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[method.stored_name], args))
+
+
+def _row_of(state: RunState, progress: RunProgress, phase: str, step: str) -> RunRow:
+    """Return the row by which listings find the run. A shard's new owner continues the active runs."""
+    now = progress.activity
+    if progress.phase == Phase.WAITING:
+        why = f"waits for {', '.join(now.waiting_for)}"
+        if now.failing_us:
+            why = f"{now.error}; {why}"
+    else:
+        why = state.why or now.why or now.error
+    is_active = phase == Phase.RUNNING or (phase == Phase.HELD and cause_of_hold(now.why) not in _NOT_RETRIED)
+    return RunRow(RunNote(phase, is_active, step, now.failures, storable(why)))
 
 
 HANDLERS: Final = entity_type_of(RunEntity).by_stored_name
