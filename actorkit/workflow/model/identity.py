@@ -16,6 +16,8 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
+import msgspec
+
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.events import Began
 from actorkit.workflow.model.beginnings import Beginning
@@ -23,6 +25,14 @@ from actorkit.workflow.model.beginnings import Beginning
 # Both have the same length, so the MessagePack around them stays valid.
 _CLOCK_READING: Final = re.compile(rb"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d\.(?!0{6})\d{6}")
 _ANY_DATETIME: Final = b"2000-01-01T00:00:00.000001"
+
+
+class Keys(msgspec.Struct, frozen=True, gc=False):
+    """The fields of ``Began`` from which a history's step keys follow."""
+
+    seed: int
+    salted: bool
+    removals: int | None
 
 
 def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:

@@ -32,7 +32,7 @@ from actorkit.workflow.model.answers import closing_answers
 from actorkit.workflow.model.attributes import PARENT
 from actorkit.workflow.model.beginnings import Beginning, exact_digest
 from actorkit.workflow.model.causes import encode_cause
-from actorkit.workflow.model.identity import first_seed, key_scope, next_seed, seed_after_pause, work_of_child
+from actorkit.workflow.model.identity import Keys, first_seed, key_scope, next_seed, seed_after_pause, work_of_child
 from actorkit.workflow.model.lineage import mark_of
 from actorkit.workflow.model.messages import (
     ForkPlan,
@@ -148,75 +148,105 @@ class RunTransitions(PersistentActor[S, Any]):
         fork: ForkPlan | None = None,
         restarts: Restarts | None = None,
     ) -> None:
-        decision, entity, state = current_decision(), entity_of(self), self.state
-        cause = encode_cause(decision.caused()) if cause is None else cause
-        services, is_first = entity.services, not state.phase
-        version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
-        if version > 1:
-            version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
-        exact = digest if first_digest else exact_digest(self.workflow.signature, beginning)
-        sent_digest = digest if version < beginning.version or exact != digest else b""
-        removals = self.removals if is_first else state.removals
-        # Only the step of a run has both a key and a fence.
-        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+        """Begin a history. ``first_digest`` is given after ``run.again``, and is that of the run's first arguments."""
+        decision = current_decision()
+        entity = entity_of(self)
+        state = self.state
         environment = self._environment
         protocol = environment.owners_protocol()
-        # A fail-over may lose the run. Whichever node begins it again must then choose the same keys.
-        work = b""
-        if is_first and environment.keys_by_arguments and protocol >= Since.KEYS_BY_WORK:
-            work = digest
-            if parent:
-                work = work_of_child(self.workflow.signature, beginning, decision.call.run_seed)
-        if not is_first:
+        if cause is None:
+            cause = encode_cause(decision.caused())
+        version, digest, sent_digest = self._version_and_digests(beginning, first_digest)
+        if state.phase:
             self._void_tickets(state.observers)
-            seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
-        elif removals is None:
-            seed = self._random_seed()
-        else:
-            seed = first_seed(environment.journal_id, entity.stream, removals, work)
+
+        # Only the step of a run has both a key and a fence.
+        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
         started_by = mark_of(decision.call.trace) if parent or PARENT in (attributes or ()) else None
         if attributes or parent or state.began_attributes or state.set_attributes:
             attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
             decision.attach(RunAttributes(attributes))
-        if not self._prepare_retention():
-            parent = ""
-        if removals is None:
-            salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
+
+        # This comes first, because the keys depend on its feature, and the event's number on its checkpoint.
+        has_retention = self._prepare_retention()
+        if state.phase:
+            keys = self._next_keys(state, beginning, is_again=bool(first_digest))
         else:
-            salted = removals > 0
-        if work:
-            if removals is None and not salted:
-                # No run of this id can have been removed, so the keys need not be random.
-                seed = first_seed(environment.journal_id, entity.stream, 0, work)
-            salted = True
+            keys = self._first_keys(beginning, protocol, is_child=bool(parent))
         at = self.version + 1
-        now_us = decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0)
         scope = ""
         if protocol >= Since.KEY_SCOPES:
-            scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
-        start = version, arguments, first_digest or exact, seed, at, now_us
+            scope = key_scope(at, keys.seed, is_first_of_id=not state.phase and not keys.salted)
+
         began = Began(
-            *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
+            version=version,
+            arguments=beginning.arguments,
+            digest=digest,
+            seed=keys.seed,
+            at=at,
+            now_us=decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0),
+            rules=RULES,
+            cause=cause,
+            salted=keys.salted,
+            parent=parent if has_retention else "",
+            sent_digest=sent_digest,
+            removals=keys.removals,
+            key_scope=scope,
+            attributes=attributes,
+            started_by=started_by,
+            restarts=restarts or None,
+            checks=protocol >= Since.KEYS_BY_WORK,
+            given=beginning.given,
         )
-        if fork is not None:
-            began = msgspec.structs.replace(
-                began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
-            )
-            began = msgspec.structs.replace(began, id_check=fork.id_check, shares_steps=fork.shares_steps)
-        if fork is not None and fork.outcomes:
-            # The copied steps must replay as they ran.
-            began = msgspec.structs.replace(began, checks=fork.checks)
-        elif protocol >= Since.KEYS_BY_WORK:
-            began = msgspec.structs.replace(began, checks=True)
-        else:
+        if not began.checks and (fork is None or not fork.outcomes):
             environment.report_earlier_rules(entity.stream)
-        if beginning.given:
-            began = msgspec.structs.replace(began, given=beginning.given)
-        if restarts:
-            began = msgspec.structs.replace(began, restarts=restarts)
+        if fork is not None:
+            began = _inherited(began, fork)
         self.emit(began)
         self._has_begun_here = True
         self._wake()
+
+    def _version_and_digests(self, beginning: Beginning, first_digest: bytes) -> tuple[int, bytes, bytes]:
+        """Return the fields ``version``, ``digest`` and ``sent_digest`` of ``Began``."""
+        version = beginning.version
+        if version > 1:
+            version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
+        exact = beginning.digest
+        if not first_digest:
+            exact = exact_digest(self.workflow.signature, beginning)
+        sent_digest = b""
+        if version < beginning.version or exact != beginning.digest:
+            sent_digest = beginning.digest
+        return version, first_digest or exact, sent_digest
+
+    def _first_keys(self, beginning: Beginning, protocol: int, *, is_child: bool) -> Keys:
+        """Choose the step keys of a new run. If a fail-over loses the run, the next node must choose the same."""
+        environment = self._environment
+        work = b""
+        if environment.keys_by_arguments and protocol >= Since.KEYS_BY_WORK:
+            work = beginning.digest
+            if is_child:
+                work = work_of_child(self.workflow.signature, beginning, current_decision().call.run_seed)
+        removals = self.removals
+        may_be_reused = self._may_be_reused(removals)
+        if removals is None:
+            # Without a count, only a random seed differs from that of a removed run.
+            seed = self._random_seed()
+            if may_be_reused or not work:
+                return Keys(seed, may_be_reused, removals)
+        seed = first_seed(environment.journal_id, self._entity.stream, removals or 0, work)
+        return Keys(seed, may_be_reused or bool(work), removals)
+
+    def _next_keys(self, state: RunState, beginning: Beginning, *, is_again: bool) -> Keys:
+        """Choose the step keys of a run that restarts."""
+        seed = next_seed(state.began_seed or state.seed, b"" if is_again else beginning.digest)
+        return Keys(seed, self._may_be_reused(state.removals), state.removals)
+
+    def _may_be_reused(self, removals: int | None) -> bool:
+        """Return whether retention may have removed an earlier run with this id."""
+        if removals is not None:
+            return removals > 0
+        return any(each.feature for each in current_decision().attachments) or self._features.was_used("retention")
 
     def _index(self, failing_us: int) -> None:
         """Store since when a step keeps failing, and update the index by which the run is found."""
@@ -366,3 +396,21 @@ class RunTransitions(PersistentActor[S, Any]):
         coordinator = self._coordinator()
         if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")
+
+
+def _inherited(began: Began, fork: ForkPlan) -> Began:
+    """Return the event with the fields that a fork takes from its original."""
+    checks = began.checks
+    if fork.outcomes:
+        # The copied steps must replay as they ran.
+        checks = fork.checks
+    return msgspec.structs.replace(
+        began,
+        version=fork.beginning.version,
+        rules=fork.rules,
+        sent_digest=fork.sent_digest,
+        segments=fork.segments,
+        id_check=fork.id_check,
+        shares_steps=fork.shares_steps,
+        checks=checks,
+    )
