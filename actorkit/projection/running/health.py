@@ -229,29 +229,58 @@ class Health:
         is_thorough, self._is_thorough = self._is_thorough or self._generation != self._store.generation, False
         self._generation = self._store.generation
         try:
-            async with self._progress.engine.connect() as db:
-                state = await self._progress.state(db)
-                self.cursors = await self._progress.cursors(db)
-                self.letters = await self._letters.read(db)
-                shown = state
-                if state is not None and not state.shown and self._output.tables:
-                    shown = await self._progress.shown(db)
-            self.gauges.set_dead_letters(len(self.letters))
+            state, shown = await self._read_state()
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
-            try:
-                with partial_reads() as missing:
-                    reads_heads = self._needs_heads(state) or is_thorough
-                    heads = await heads_of(self._store) if reads_heads else positions
-                    is_thorough |= missing.keys() != self._missing.keys()
-                    self._set_missing(missing)
-                    self.stopped = await self._why_stopped(state, heads, is_thorough)
-            except JournalError as error:
-                if state is not None and not (self.stopped or self.blocked or Followed.parse(state.journal).stopped):
-                    await self._store_report(state, WAITS + first_line(error))
-                raise
+            heads, is_partial = await self._compare_with_journal(state, positions, is_thorough)
         except BaseException:
             self.doubt()
             raise
+        self._decide_whether_active(state)
+        self._checked_generation = self._generation
+        self.has_checked.set()
+
+        has_caught_up = any(each is not None and covers(positions, each) for each in (heads, self._heads, reached))
+        self._heads = heads
+        not_shown = ""
+        if state is not None and self.is_active:
+            not_shown = await self._switch_versions(state, shown, has_caught_up=has_caught_up, is_partial=is_partial)
+        else:
+            self.switch_waits = ""
+        self._read_marks(state)
+        await self._report(state, self._worst_problem(not_shown))
+
+    async def _read_state(self) -> tuple[sa.Row[Any] | None, sa.Row[Any] | None]:
+        """Reads the cursors and dead letters. Returns the state rows of this version and of the one that is shown."""
+        async with self._progress.engine.connect() as db:
+            state = await self._progress.state(db)
+            self.cursors = await self._progress.cursors(db)
+            self.letters = await self._letters.read(db)
+            shown = state
+            if state is not None and not state.shown and self._output.tables:
+                shown = await self._progress.shown(db)
+        self.gauges.set_dead_letters(len(self.letters))
+        return state, shown
+
+    async def _compare_with_journal(
+        self, state: sa.Row[Any] | None, positions: Mapping[int, int], is_thorough: bool
+    ) -> tuple[Mapping[int, int] | None, bool]:
+        """Sets ``stopped``. Returns the journal's heads if it has read them all, and whether a partition is missing."""
+        try:
+            with partial_reads() as missing:
+                reads_heads = self._needs_heads(state) or is_thorough
+                heads = await heads_of(self._store) if reads_heads else positions
+                is_thorough |= missing.keys() != self._missing.keys()
+                self._set_missing(missing)
+                self.stopped = await self._why_stopped(state, heads, is_thorough)
+        except JournalError as error:
+            if state is not None and not (self.stopped or self.blocked or Followed.parse(state.journal).stopped):
+                await self._store_report(state, WAITS + first_line(error))
+            raise
+        if reads_heads and not missing:
+            return heads, False
+        return None, bool(missing)
+
+    def _decide_whether_active(self, state: sa.Row[Any] | None) -> None:
         self.is_active = self.stopped is None and state is not None and state.state != "paused"
         self.blocked = None
         if (count := len(self.letters)) >= self._letters_max:
@@ -261,37 +290,36 @@ class Health:
             )
         if problem := self.stopped or self.blocked or self.split:
             self.gauges.set_stopped(problem.reason)
-        self._checked_generation = self._generation
-        self.has_checked.set()
-        previous, self._heads = self._heads, heads if reads_heads and not missing else None
-        not_shown = ""
+
+    async def _switch_versions(
+        self, state: sa.Row[Any], shown: sa.Row[Any] | None, *, has_caught_up: bool, is_partial: bool
+    ) -> str:
+        """Registers this version, and shows it when it is due. Returns the reason if dead letters prevent that."""
         version = self._output.version
-        is_filling = state is not None and state.state == "filling"
         # After a rollback, a complete version has to be shown again.
-        is_pending = is_filling or (shown is not None and shown.version < version)
-        if not is_pending or not self.is_active:
+        is_pending = state.state == "filling" or (shown is not None and shown.version < version)
+        if not is_pending:
             self.switch_waits = ""
-        if state is not None and self.is_active:
-            await self._register(state)
-            has_caught_up = any(
-                each is not None and covers(positions, each) for each in (self._heads, previous, reached)
-            )
-            if not is_pending:
-                self.switch_error = ""
-            elif has_caught_up:
-                not_shown = await self._complete()
-            if state.shown and self._output.tables and not missing:
-                await self.rollback.restore(state)
-            elif shown is None or shown.version <= version:
-                self.rollback.reset()
-            elif has_caught_up:
-                await self.rollback.consider(shown)
-        self._read_marks(state)
+        await self._register(state)
+        not_shown = ""
+        if not is_pending:
+            self.switch_error = ""
+        elif has_caught_up:
+            not_shown = await self._complete()
+        if state.shown and self._output.tables and not is_partial:
+            await self.rollback.restore(state)
+        elif shown is None or shown.version <= version:
+            self.rollback.reset()
+        elif has_caught_up:
+            await self.rollback.consider(shown)
+        return not_shown
+
+    def _worst_problem(self, not_shown: str) -> Problem | None:
         problem = self.stopped or self.blocked or self.split or self.skipped
         not_shown = not_shown or self.switch_error or self.rollback.error
         if problem is None and not_shown:
-            problem = Problem("not_shown", not_shown)
-        await self._report(state, problem)
+            return Problem("not_shown", not_shown)
+        return problem
 
     def _read_marks(self, state: sa.Row[Any] | None) -> None:
         self.database = ""
