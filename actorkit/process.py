@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final, NoReturn, TypeVar
 
 from actorkit import logs
@@ -24,6 +25,9 @@ _CLEANUP_MAX_S: Final = 30.0
 
 _drained: Final = threading.Event()
 """Set once a node of this process has been drained, so that ``run`` can tell a drain from a plain SIGTERM."""
+_handled: Final[set[int]] = set()
+"""The signals that the loop of ``run`` handles at present."""
+_forking: Final = threading.local()
 
 
 def run(main: Coroutine[Any, Any, R]) -> R:
@@ -43,6 +47,7 @@ def run(main: Coroutine[Any, Any, R]) -> R:
         The result of `main`.
     """
     raise_files_max()
+    _watch_forks()
     with tune_gc(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_until_signal(main))
 
@@ -70,12 +75,39 @@ async def _until_signal(main: Coroutine[Any, Any, R]) -> R:
         # This fails on Windows and outside the main thread. Signals then behave as with ``asyncio.run``.
         with suppress(NotImplementedError, RuntimeError, ValueError):
             loop.add_signal_handler(number, on_signal, number)
+            _handled.add(number)
+            task.add_done_callback(lambda _: _handled.clear())
     try:
         return await task
     except asyncio.CancelledError:
         if received:
             raise SystemExit(0 if _drained.is_set() else 128 + received[0]) from None
         raise
+
+
+@cache
+def _watch_forks() -> None:
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_reset_signals)
+
+
+def _block_signals() -> None:
+    """A child may get a signal before it has run ``_reset_signals``."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _handled)
+
+
+def _unblock_signals() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
+def _reset_signals() -> None:
+    """A forked child shares the loop's wake-up socket, through which its signals would stop the parent."""
+    if _handled:
+        _handled.clear()
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _unblock_signals()
 
 
 def exit_process(error: JournalFailed) -> None:
