@@ -203,6 +203,21 @@ async def test_too_many_requests_at_once_are_overload(service: Client, monkeypat
 
 
 @pytest.mark.verifies("callers disconnect")
+async def test_a_client_that_hangs_up_in_its_body_causes_no_traceback(
+    service: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    host, port = service.node.http_address.split(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    head = "Content-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n"
+    writer.write(f"POST /rpc/reserve HTTP/1.1\r\nHost: {host}:{port}\r\n{head}".encode())
+    await reader.readline()
+    writer.write_eof()
+    await reader.read()
+    writer.close()
+    await service.pool("p", 5)
+    assert "Traceback" not in caplog.text
+
+
 async def test_a_client_that_hangs_up_cancels_no_write(service: Client) -> None:
     await service.pool("p", 5)
     host, port = service.node.http_address.split(":")
