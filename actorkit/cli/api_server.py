@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import click
@@ -14,7 +15,8 @@ from actorkit._util.extras import missing_package
 from actorkit._util.introspection import signature_of
 from actorkit.http import Api, Listener
 from actorkit.http.hosting.aiohttp_server import AiohttpServer
-from actorkit.http.hosting.host import IDLE_MAX_S, REQUESTS_END_S, Host, HostOptions, Server, StartFailed
+from actorkit.http.hosting.host import GRACE_MAX_S, GRACE_MIN_S, IDLE_MAX_S, Host, HostOptions, Server, StartFailed
+from actorkit.http.hosting.server_log import configured_logger
 from actorkit.node import ActorSystem
 from actorkit.operations.guard import bracketed
 from actorkit.remoting.security import host_and_port
@@ -24,22 +26,24 @@ _LAST_REQUESTS_S: Final = 0.2
 _UVICORN_MIN: Final = (0, 45)
 _NO_OPTIONS: Final = HostOptions()
 _FORM: Final = (
-    "--api must name an aiohttp or ASGI application, or a plain function such as `def api(system)` that returns an "
+    "--api must name an aiohttp or ASGI application, or a function such as `def api(system)` that returns an "
     "application or an Api."
 )
 
 
 class ApiServer:
-    """Builds the API and binds its address early, so that a mistake ends the command before the node joins."""
+    """Checks the application and binds its address early, so that a mistake ends the command before the node joins."""
 
-    def __init__(self, named: Callable[..., object], system: ActorSystem, options: HostOptions = _NO_OPTIONS) -> None:
-        app = _application_of(named, system)
+    def __init__(self, app: object, system: ActorSystem, options: HostOptions = _NO_OPTIONS) -> None:
         self._server = _server_of(app, system, options)
         self.unused = _unused_options(app, options)
         """The given options that do not apply to this kind of application, each with the reason."""
+        self.has_start_up = not isinstance(app, Api)
+        self.grace_ends_s = 0.0
+        """The loop's time until which ``stop`` waits for requests."""
 
     def bind(self, address: str) -> str:
-        """Take the port, and return the address with its number. Connections are refused until ``start``."""
+        """Take the port, and return the address with its number. Connections are refused until ``listen``."""
         host, port = host_and_port(address)
         try:
             self._listener = Listener(host, port, refuse_until_start=True)
@@ -50,13 +54,15 @@ class ApiServer:
 
     async def start(self) -> None:
         try:
-            protocol = await self._server.start()
+            self._protocol = await self._server.start()
         except StartFailed:
             raise click.ClickException(
                 "The application of --api has failed in its start-up. The log event http.server_error has the cause."
             ) from None
+
+    def listen(self) -> None:
         try:
-            self._listener.start(protocol)
+            self._listener.start(self._protocol)
         except OSError as error:  # Outside Linux, another process may have bound the port too.
             raise _cannot_serve(self.address, error) from error
 
@@ -64,7 +70,8 @@ class ApiServer:
         """Stop listening, end the streams, and let the requests in progress finish."""
         await self._listener.stop()
         await asyncio.sleep(_LAST_REQUESTS_S)
-        await self._server.stop()
+        left_s = self.grace_ends_s - asyncio.get_running_loop().time()
+        await self._server.stop(min(max(GRACE_MIN_S, left_s), GRACE_MAX_S))
 
 
 class _ApiAlone:
@@ -77,27 +84,38 @@ class _ApiAlone:
     async def start(self) -> Callable[[], asyncio.BaseProtocol]:
         self._runner = web.AppRunner(
             self._api.aiohttp(),
-            access_log=None,
+            access_log=configured_logger("aiohttp.access"),
             keepalive_timeout=IDLE_MAX_S,
-            shutdown_timeout=REQUESTS_END_S,
+            shutdown_timeout=GRACE_MAX_S,
             auto_decompress=False,  # The API refuses a compressed body, which aiohttp would unpack all the same.
         )
         await self._runner.setup()
         assert self._runner.server is not None
         return self._runner.server
 
-    async def stop(self) -> None:
+    async def stop(self, grace_s: float) -> None:
         if self._runner is not None:
-            await self._runner.cleanup()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._runner.cleanup(), grace_s)
 
 
-def _application_of(named: Callable[..., object], system: ActorSystem) -> object:
-    """Call ``named`` if it is a function of the system. Otherwise it may be the application itself."""
-    if isinstance(named, web.Application) or inspect.iscoroutinefunction(named) or not _takes(named, 1):
+def maker_of(named: Callable[..., object], system: ActorSystem) -> Callable[[], object]:
+    """Return a function to call on the event loop. It returns the application, or an awaitable of it."""
+    is_async = inspect.iscoroutinefunction(named) or inspect.iscoroutinefunction(type(named).__call__)
+    if isinstance(named, web.Application) or (is_async and _takes(named, 3)):
+        return lambda: named
+    if _takes(named, 1) and not _takes_own_option(named):
+        made = named(system)  # Outside the loop, because it may call ``asyncio.run``.
+        return lambda: made
+    if _takes(named, 0):
         return named
-    if inspect.iscoroutinefunction(type(named).__call__):
-        return named  # an ASGI middleware that takes *args
-    return named(system)
+    return lambda: named
+
+
+def _takes_own_option(factory: Callable[..., object]) -> bool:
+    """Return whether the first parameter is plainly not for the system, as in ``create_app(settings=None)``."""
+    first, *_ = signature_of(factory).parameters.values()
+    return _takes(factory, 0) and (isinstance(first.default, int | str) or first.name.endswith(("settings", "config")))
 
 
 def _server_of(app: object, system: ActorSystem, options: HostOptions) -> Server:
@@ -107,7 +125,9 @@ def _server_of(app: object, system: ActorSystem, options: HostOptions) -> Server
         return _ApiAlone(app)
     if isinstance(app, web.Application):
         return AiohttpServer(app, Host(system, options))
-    if _takes(app, 3) and not isinstance(app, type):
+    # A wrapper such as Sentry's has no signature.
+    is_asgi = _takes(app, 3) or not any(_takes(app, count) for count in range(3))
+    if is_asgi and callable(app) and not isinstance(app, type):
         return _asgi_server(app, Host(system, options))
     if _takes(app, 2):
         raise click.ClickException(f"{_FORM} A WSGI application, such as Flask's, needs a server of its own.")

@@ -41,6 +41,7 @@ class Setting:
     """The annotation, without ``| None``."""
     is_optional: bool
     default: object
+    table: Key = ()
 
     @property
     def minimum(self) -> int:
@@ -51,6 +52,8 @@ class Setting:
     @property
     def is_positive(self) -> bool:
         """Whether the value is a time that must not be 0."""
+        if (*self.table, self.name) == ("workflows", "stop_timeout_s"):  # Interrupted steps run again.
+            return False
         return self.kind is float and self.default != 0 and not _NEVER_ZERO.isdisjoint(self.name.split("_"))
 
     @property
@@ -157,15 +160,15 @@ def settings_in(defaults: object, within: Key = ()) -> Iterator[tuple[Key, Setti
         if _is_group(default):
             yield from settings_in(default, (*within, name))
         else:
-            yield (*within, name), _setting(name, annotation, default)
+            yield (*within, name), _setting(name, annotation, default, within)
 
 
-def _setting(name: str, annotation: Any, default: object) -> Setting:
+def _setting(name: str, annotation: Any, default: object, table: Key) -> Setting:
     if get_origin(annotation) in (Union, UnionType):
         kinds = [each for each in get_args(annotation) if each is not NoneType]
         if len(kinds) == 1:
-            return Setting(name, kinds[0], is_optional=True, default=default)
-    return Setting(name, annotation, is_optional=False, default=default)
+            return Setting(name, kinds[0], is_optional=True, default=default, table=table)
+    return Setting(name, annotation, is_optional=False, default=default, table=table)
 
 
 def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
@@ -179,7 +182,7 @@ def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
         if _is_group(default):
             changes[name] = changed(default, given, key)
         elif key in given:
-            changes[name] = _setting(name, annotation, default).convert(given[key])
+            changes[name] = _setting(name, annotation, default, within).convert(given[key])
             places.append(given[key].place)
     # The constructor, unlike msgspec's `replace`, runs the checks of the class in every version of msgspec.
     kept = {name: getattr(defaults, name) for name in _annotations(cls)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import re
 import sys
@@ -17,7 +18,7 @@ from click.core import ParameterSource
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
-from actorkit.cli.api_server import ApiServer
+from actorkit.cli.api_server import ApiServer, maker_of
 from actorkit.cli.config import current_config, doubt
 from actorkit.cli.config_file import ConfigError
 from actorkit.cli.config_options import ByteLimit, env_option
@@ -82,8 +83,8 @@ _log = structlog.get_logger("actorkit.node")
     "--api",
     metavar="MODULE:NAME",
     help=(
-        "The aiohttp or ASGI application to serve, such as shop.web:app, or a function that takes the system and "
-        "returns an application or an Api."
+        "The aiohttp or ASGI application to serve, such as shop.web:app, or a function that returns an application "
+        "or an Api. The function may be async, and may take the system."
     ),
 )
 @env_option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address at which --api is served.")
@@ -196,19 +197,30 @@ def node(
     worker = None
     if pools:
         worker = Worker(system, pools, modules=[module_name(each) for each in modules], **pool_settings)
-    server = None
+    make_application = None
     if make_api is not None:
         with blaming("api"):
-            server = ApiServer(make_api, system, hosting)
-        _check_hosting(hosting, unused=server.unused)
-        with blaming("http"):
-            check_http()
-            if not check:  # A running node may have the port.
-                labels["http"] = server.bind(http)
-    if check:
-        report_checked()
-        return
-    run(_serve(system, worker, server, projecting, types, leave_delay_s))
+            make_application = maker_of(make_api, system)
+
+    async def main() -> None:
+        server = None
+        if make_application is not None:
+            with blaming("api"):
+                app = make_application()
+                if inspect.isawaitable(app):
+                    app = await app
+                server = ApiServer(app, system, hosting)
+            _check_hosting(hosting, unused=server.unused)
+            with blaming("http"):
+                check_http()
+                if not check:  # A running node may have the port.
+                    labels["http"] = server.bind(http)
+        if check:
+            report_checked()
+        else:
+            await _serve(system, worker, server, projecting, types, leave_delay_s, pool_settings["grace_s"])
+
+    run(main())
 
 
 def _check_hosting(hosting: HostOptions, *, unused: Mapping[str, str]) -> None:
@@ -279,29 +291,37 @@ async def _serve(
     projecting: AbstractAsyncContextManager[None],
     types: list[str],
     leave_delay_s: float,
+    grace_s: float,
 ) -> None:
+    async def defer_work() -> None:
+        # Jobs and handlers may need what the application's start-up makes.
+        if server is not None and server.has_start_up:
+            system.set_starting(True)
+
     async with AsyncExitStack() as opened:
         opened.push_async_callback(system.stop)
         # The projections end after the hand-off, so that this node projects each shard for as long as it owns it.
-        lifetime = Lifetime(system, worker, [lambda: opened.enter_async_context(projecting)])
+        lifetime = Lifetime(system, worker, [defer_work, lambda: opened.enter_async_context(projecting)])
         if not await lifetime.started():
             return
         if server is not None:
-            # A proxy tries another node after a refused connection, but passes status 503 on to its client.
             await system.wait_until_ready(unless=lifetime.stopping)
             # It stops after the hand-off, and before the system, which the application's clean-up may still call.
             opened.push_async_callback(server.stop)
-            await _start_server(server, unless=lifetime.stopping)
+            await _start_server(server, system, unless=lifetime.stopping)
         if not lifetime.stopping.is_set():
             _report_started(system, server, types)
         await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
+        if server is not None:
+            # The grace period runs beside the hand-off, so that the two do not add up.
+            server.grace_ends_s = system.loop.time() + leave_delay_s + grace_s
         await lifetime.stop_worker()  # First, so that this node can still store the results.
         await system.leave(after_s=leave_delay_s)
     _log.info("node.stopped", name=system.node.name)
 
 
-async def _start_server(server: ApiServer, *, unless: asyncio.Event) -> None:
+async def _start_server(server: ApiServer, system: CommandSystem, *, unless: asyncio.Event) -> None:
     """Start the server. A signal interrupts the application's start-up, which may take any time."""
     if unless.is_set():
         return
@@ -310,8 +330,14 @@ async def _start_server(server: ApiServer, *, unless: asyncio.Event) -> None:
     stopping.add_done_callback(lambda _: starting.cancel())
     await asyncio.wait([starting])
     stopping.cancel()
-    if not starting.cancelled():
-        starting.result()
+    if starting.cancelled():
+        return
+    starting.result()
+    system.set_starting(False)
+    # A proxy tries another node after a refused connection, but passes status 503 on to its client.
+    await system.wait_until_ready(unless=unless)
+    if not unless.is_set():
+        server.listen()
 
 
 def _report_started(system: CommandSystem, server: ApiServer | None, types: list[str]) -> None:

@@ -263,7 +263,8 @@ def pool_options(command: F) -> F:
             "--grace-s",
             type=click.FloatRange(0),
             default=25.0,
-            help="Seconds that the steps of served pools get to finish after SIGTERM. The others run again elsewhere.",
+            help="Seconds that the requests of --api and the steps of served pools get to finish after SIGTERM. "
+            "Unfinished steps run again elsewhere.",
         ),
         env_option(
             "--slots-per-process",
@@ -325,6 +326,10 @@ class CommandSystem(ActorSystem):
     @property
     def ready(self) -> str | None:
         return super().ready or self.why_idle
+
+    def set_starting(self, is_starting: bool) -> None:
+        if self._parts is not None:  # A read-only system joins no cluster.
+            self.clustering.cluster.set_starting(is_starting)
 
     async def wait_until_ready(self, *, unless: asyncio.Event) -> None:
         """Wait until only ``why_idle`` keeps the node from being ready, or until ``unless`` is set."""

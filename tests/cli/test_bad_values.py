@@ -1,10 +1,12 @@
 """One table of values, each tried from a flag, the file and the environment, on every command that reads it."""
 
+import asyncio
 import json
 import os
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
@@ -150,8 +152,9 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr("actorkit.cli.node._entity_types", list)
     monkeypatch.setattr("atexit.register", lambda *_: None)
     monkeypatch.setattr("actorkit.cli.preflight._is_foreign", lambda host: host == "192.0.2.1")
-    for command in ("node", "worker"):
-        monkeypatch.setattr(f"actorkit.cli.{command}.run", lambda serving: serving.close())
+    monkeypatch.setattr("actorkit.cli.node._serve", AsyncMock())
+    monkeypatch.setattr("actorkit.cli.node.run", asyncio.run)
+    monkeypatch.setattr("actorkit.cli.worker.run", lambda serving: serving.close())
     demo = "examples.capacity_service.process"
     monkeypatch.setattr("examples.capacity_service.entity.Pool.settings", None)  # A node sets it.
     monkeypatch.setattr(f"{demo}.command_line.run_until_signal", lambda settings, _: settings)

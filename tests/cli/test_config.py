@@ -1,5 +1,6 @@
 """The configuration file and the ``ACTORKIT_`` variables, up to the moment at which a member would start."""
 
+import asyncio
 import codecs
 import json
 import math
@@ -7,6 +8,7 @@ import os
 import sys
 from functools import reduce
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -68,8 +70,15 @@ def member(tmp_path, monkeypatch):
 
     for command in ("node", "worker"):
         monkeypatch.setattr(f"actorkit.cli.{command}.CommandSystem", system)
-        monkeypatch.setattr(f"actorkit.cli.{command}.run", lambda serving: serving.close())
+    monkeypatch.setattr("actorkit.cli.node._serve", AsyncMock())
+    monkeypatch.setattr("actorkit.cli.node.run", asyncio.run)
+    monkeypatch.setattr("actorkit.cli.worker.run", lambda serving: serving.close())
     return member
+
+
+def test_steps_may_get_no_time_to_stop_but_sharded_actors_need_some_to_save(member):
+    assert member.settings("[workflows]\nstop_timeout_s = 0").workflows.stop_timeout_s == 0
+    assert "above 0" in member(START + "[sharded]\nstop_timeout_s = 0").output
 
 
 def test_a_node_takes_its_options_and_settings_from_the_file(member):

@@ -92,10 +92,10 @@ async def test_the_port_refuses_connections_until_the_node_is_ready(monkeypatch,
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
     monkeypatch.setattr(Readiness, "why_not", lambda _: reason)
     system = CommandSystem("memory://", operations="127.0.0.1:0", shards=1)
-    server = ApiServer(cart_api.api, system)
+    server = ApiServer(cart_api.api(system), system)
     address = server.bind("127.0.0.1:0")
     assert is_refused(address)
-    serving = asyncio.create_task(_serve(system, None, server, nullcontext(), [], 0))
+    serving = asyncio.create_task(_serve(system, None, server, nullcontext(), [], 0, 0))
     try:
         await until(lambda: system.ready == reason)
         async with aiohttp.request("GET", system.console_url.replace("console", "health/live")) as answer:
@@ -113,9 +113,10 @@ async def test_the_port_refuses_connections_until_the_node_is_ready(monkeypatch,
 
 async def test_a_request_is_served_if_its_connection_was_accepted_before_the_stop(monkeypatch):
     async with ActorSystem("memory://", operations="") as system:
-        server = ApiServer(cart_api.api, system)
+        server = ApiServer(cart_api.api(system), system)
         address = server.bind("127.0.0.1:0")
         await server.start()
+        server.listen()
         reader, writer = await asyncio.open_connection(*host_and_port(address))
         with monkeypatch.context() as patch, closing(writer):
             patch.setattr("actorkit.cli.api_server._LAST_REQUESTS_S", PATIENCE_S)

@@ -16,6 +16,8 @@ import pytest
 import yaml
 
 from actorkit import ActorSystem, SystemSettings
+from actorkit.cli.node import node as node_command
+from actorkit.http.hosting.host import CLEANUP_MAX_S
 from actorkit.sharding.placement import place
 from examples.capacity_service.process.command_line import cli
 from tests.docs.pages import blocks
@@ -73,6 +75,11 @@ def shutdown_max_s() -> float:
     settings = SystemSettings()
     hand_off_s = settings.sharding.handoff_warm_up_s + settings.sharding.drain_timeout_s
     return settings.workflows.stop_timeout_s + hand_off_s + settings.sharding.drain_timeout_s + EXIT_S
+
+
+def test_requests_and_the_clean_up_end_before_the_node_is_killed() -> None:
+    [grace_s] = [option.default for option in node_command.params if option.name == "grace_s"]
+    assert grace_s + CLEANUP_MAX_S + SystemSettings().sharding.drain_timeout_s + EXIT_S <= shutdown_max_s()
 
 
 def test_sharded_actors_and_their_hand_off_end_before_the_node_is_killed() -> None:

@@ -124,10 +124,11 @@ async def test_a_browser_writes_and_follows_from_another_origin(system):
         origin = str(listed.make_url("/"))
         settings = ApiSettings(stream_lifetime_s=0.2, heartbeat_s=0.05)
         api = shop_api(system, authorize, events={Cart: [Put]}, origins=[origin], settings=settings)
-        server = ApiServer(lambda system: api, system)
+        server = ApiServer(api, system)
         server.bind("127.0.0.1:0")
         cart = f"http://{server.address}/cart/1"
         await server.start()
+        server.listen()
         try:
             page = await browser.new_page()
             await page.goto(str(unlisted.make_url("/")))

@@ -66,9 +66,10 @@ async def test_the_server_of_a_node_does_not_unpack_a_body(system):
         return by_header(call)
 
     packed = gzip.compress(b"{}")
-    server = ApiServer(lambda system: shop_api(system, authorize), system)
+    server = ApiServer(shop_api(system, authorize), system)
     server.bind("127.0.0.1:0")
     await server.start()
+    server.listen()
     try:
         async with client_of(f"http://{server.address}") as http:
             headers = {"Content-Type": JSON, "Content-Encoding": "gzip"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from typing import Final, cast
 
 from aiohttp import web
@@ -16,8 +16,8 @@ from actorkit.http.current import serving_node
 from actorkit.http.failures import encode_problem, log_failure
 from actorkit.http.hosting.host import (
     ANSWERED,
+    GRACE_MAX_S,
     IDLE_MAX_S,
-    REQUESTS_END_S,
     RESTARTING,
     Host,
     StartFailed,
@@ -26,7 +26,7 @@ from actorkit.http.hosting.host import (
     problem_in_route,
     too_large,
 )
-from actorkit.http.hosting.server_log import forward_log
+from actorkit.http.hosting.server_log import configured_logger, forward_log
 from actorkit.http.streams import EVENT_STREAM
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
@@ -106,7 +106,6 @@ class AiohttpServer:
         self._host = host
         self._visits: set[_Visit] = set()
         self._running = Tasks("actorkit.http", log_crash)
-        self._startup_context = Context()
         self._startup_ended = asyncio.Event()
         self._must_stop = asyncio.Event()
 
@@ -114,9 +113,6 @@ class AiohttpServer:
         async def guard(
             request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
         ) -> web.StreamResponse:
-            # aiohttp promises that handlers see the context variables of the start-up.
-            for variable, value in self._startup_context.items():
-                variable.set(value)
             with host.request():
                 return await self._serve(request, handler)
 
@@ -126,7 +122,10 @@ class AiohttpServer:
         app.on_shutdown.append(self._close_websockets)
         # The host ends the requests before this timeout.
         self._runner = web.AppRunner(
-            app, access_log=None, keepalive_timeout=IDLE_MAX_S, shutdown_timeout=REQUESTS_END_S + 1
+            app,
+            access_log=configured_logger("aiohttp.access"),
+            keepalive_timeout=IDLE_MAX_S,
+            shutdown_timeout=GRACE_MAX_S,
         )
 
     async def start(self) -> Callable[[], asyncio.BaseProtocol]:
@@ -142,7 +141,8 @@ class AiohttpServer:
         serving_node.set(self._host)
         try:
             await self._runner.setup()
-            self._startup_context = copy_context()
+            # aiohttp promises that handlers see the context variables of the start-up.
+            self._host.context = copy_context()
             self._startup_ended.set()
             await self._must_stop.wait()
             # A stopping aiohttp reads nothing more, not even the rest of a body. The host bounds this wait.
@@ -157,11 +157,11 @@ class AiohttpServer:
             except Exception as error:  # noqa: BLE001 - the node must still stop
                 _log.error("http.server_error", text="Application shutdown failed.", exc_info=error)
 
-    async def stop(self) -> None:
+    async def stop(self, grace_s: float) -> None:
         self._must_stop.set()
         if not self._startup_ended.is_set():
             self._running.cancel()
-        await self._host.stop(self._running, self._abort_connections)
+        await self._host.stop(self._running, self._abort_connections, grace_s)
 
     def _abort_connections(self) -> None:
         if self._runner.server is None:

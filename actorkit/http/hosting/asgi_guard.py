@@ -6,7 +6,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, cast
 
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.failures import encode_problem, log_failure
@@ -87,8 +87,10 @@ class GuardedRequest:
 
     def _is_departure(self, error: Exception) -> bool:
         """Return whether an error only says that the client has left. Starlette raises such errors in routes."""
+        if isinstance(error, ExceptionGroup):
+            return all(map(self._is_departure, cast("ExceptionGroup[Exception]", error).exceptions))
         has_left = self._has_left or self._is_refused or self._transport.is_closing()
-        return has_left and type(error).__name__.endswith("Disconnect")
+        return has_left and type(error).__name__.endswith(("Disconnect", "Disconnected"))
 
     async def _admit(self) -> None:
         is_stream = self._is_websocket

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator
+import decimal
+from collections.abc import Callable, Collection, Generator
 from contextlib import contextmanager
+from contextvars import copy_context
 from typing import Any, Final, NamedTuple, Protocol
 
 from actorkit._util.tasks import Tasks
@@ -22,8 +24,9 @@ _log = get_logger("actorkit.http")
 BODY_MAX_BYTES: Final = 1 << 20
 BODY_TIMEOUT_S: Final = 10.0
 IDLE_MAX_S: Final = 75.0
-REQUESTS_END_S: Final = 5.0
-"""The time that a stopping node gives the requests in progress."""
+GRACE_MIN_S: Final = 5.0
+"""The time that a stopping node gives streams, which may be endless, and the least that it gives other requests."""
+GRACE_MAX_S: Final = 86_400.0
 CLEANUP_MAX_S: Final = 10.0
 """The time that it then gives the application's clean-up."""
 ANSWERED: Final = (ActorkitError, Problem)
@@ -45,7 +48,7 @@ class Server(Protocol):
         """Start the application, and return the factory of its connections' protocols. Raises ``StartFailed``."""
         ...
 
-    async def stop(self) -> None:
+    async def stop(self, grace_s: float) -> None:
         """End the requests, and then the application. It may follow a start that has failed or was cancelled."""
         ...
 
@@ -70,10 +73,12 @@ class Host(ServingNode):
         self.body_timeout_s = options.body_timeout_s or BODY_TIMEOUT_S
         self.root_path = (options.root_path or "").rstrip("/")
         self.has_cut_off = False
-        """True once the stop has cancelled the remaining requests."""
+        """True once the stop has cancelled requests."""
+        self.context = copy_context()
+        """The context variables with which each request begins."""
         self._files = FileBudget()
         self._requests: set[asyncio.Task[Any]] = set()
-        self._streams: set[asyncio.Task[Any]] = set()
+        self._streams: dict[asyncio.Task[Any], asyncio.Transport | None] = {}
 
     def body_max_bytes(self, default: int = BODY_MAX_BYTES) -> int:
         return self._body_max_bytes or default
@@ -82,6 +87,10 @@ class Host(ServingNode):
     def request(self) -> Generator[None]:
         """Make the present task a request. Each request has a task and a context of its own."""
         task = _this_task()
+        for variable, value in self.context.items():
+            variable.set(value)
+        # The decimal context is mutable, and one request must not change the rounding of the whole node.
+        decimal.setcontext(decimal.getcontext().copy())
         block = Block(Record(), None)
         serving_node.set(self)
         current_block.set(block)
@@ -91,9 +100,9 @@ class Host(ServingNode):
         finally:
             block.record = None
             self._requests.discard(task)
-            self._streams.discard(task)
+            self._streams.pop(task, None)
 
-    async def admit(self, transport: asyncio.BaseTransport | None, *, is_stream: bool) -> None:
+    async def admit(self, transport: asyncio.Transport | None, *, is_stream: bool) -> None:
         """Wait until the node has time for the request, or raise one of ``ANSWERED``."""
         await self.system.admit(transport=transport)
         if not is_stream:
@@ -102,28 +111,34 @@ class Host(ServingNode):
             # An idle connection would keep its file.
             headers = {"Retry-After": "1", "Connection": "close"}
             raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers=headers)
-        self._streams.add(_this_task())
+        self._streams[_this_task()] = transport
 
     def too_slow(self) -> Problem:
         detail = f"The whole body did not arrive within {self.body_timeout_s:g} s."
         return Problem(408, "request-timeout", detail, headers={"Connection": "close"})
 
-    async def stop(self, server: Tasks, abort_connections: Callable[[], None]) -> None:
+    async def stop(self, server: Tasks, abort_connections: Callable[[], None], grace_s: float) -> None:
         """Wait for a server that was told to stop, and bound its waits for the requests and for the application."""
         self.is_stopping = True
-        if not await server.wait(REQUESTS_END_S):
-            return
-        if self._requests:
-            _log.warning("http.requests_cut_off", requests=len(self._requests), waited_s=REQUESTS_END_S)
-        # The connections go first, so that no client takes a cancelled response for a complete one.
-        abort_connections()
-        await asyncio.sleep(0)
-        self.has_cut_off = True
-        for request in self._requests:
-            request.cancel()
+        if await server.wait(GRACE_MIN_S):
+            for transport in filter(None, self._streams.values()):
+                transport.abort()
+            await self._cancel(self._streams, GRACE_MIN_S)
+        if await server.wait(grace_s - GRACE_MIN_S):
+            abort_connections()
+            await self._cancel([each for each in self._requests if not each.cancelling()], grace_s)
         if await server.wait(CLEANUP_MAX_S):
             _log.warning("http.cleanup_cut_off", waited_s=CLEANUP_MAX_S)
             server.cancel()
+
+    async def _cancel(self, requests: Collection[asyncio.Task[Any]], waited_s: float) -> None:
+        """Abort the connections first, so that no client takes a cancelled response for a complete one."""
+        if requests:
+            _log.warning("http.requests_cut_off", requests=len(requests), waited_s=round(waited_s, 1))
+        await asyncio.sleep(0)
+        self.has_cut_off = True
+        for request in requests:
+            request.cancel()
 
 
 def too_large(max_bytes: int, *, closes: bool = False) -> Problem:

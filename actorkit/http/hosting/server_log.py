@@ -18,6 +18,14 @@ def forward_log(name: str) -> None:
         logger.addHandler(_Forwarder(logging.WARNING))
 
 
+def configured_logger(name: str) -> logging.Logger | None:
+    """Return a logger if it has its own level or handler. ``basicConfig`` alone must not log every request's URL."""
+    logger = logging.getLogger(name)
+    if logger.level or logger.handlers:
+        return logger
+    return None
+
+
 class _Forwarder(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         text = record.getMessage().strip()

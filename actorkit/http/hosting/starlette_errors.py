@@ -7,6 +7,7 @@ application that is not found here.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from typing import Any, cast
 
@@ -38,7 +39,7 @@ def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
     if issubclass(kind, Starlette | Router):
         held = part.routes
     else:
-        held = getattr(part, "__dict__", {}).values()
+        held = [*getattr(part, "__dict__", {}).values(), *gc.get_referents(part)]  # Referents include slots.
     for each in filter(callable, held):
         yield from _applications(each, seen)
 

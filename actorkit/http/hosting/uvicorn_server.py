@@ -19,8 +19,8 @@ from actorkit._util.tasks import Tasks, log_crash
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.current import serving_node
 from actorkit.http.hosting.asgi_guard import Application, GuardedRequest
-from actorkit.http.hosting.host import IDLE_MAX_S, REQUESTS_END_S, Host, StartFailed
-from actorkit.http.hosting.server_log import forward_log
+from actorkit.http.hosting.host import GRACE_MIN_S, IDLE_MAX_S, Host, StartFailed
+from actorkit.http.hosting.server_log import configured_logger, forward_log
 
 _CONNECTION: Final = "actorkit.connection"
 """The key under which a request's ``state`` brings its connection. ASGI does not show connections."""
@@ -82,13 +82,11 @@ class UvicornServer:
             root_path=host.root_path,
             workers=1,
             log_config=None,
-            access_log=False,
+            access_log=configured_logger("uvicorn.access") is not None,
             server_header=False,
             # Otherwise a request may inherit the context variables of the previous one on its connection.
             reset_contextvars=True,
             timeout_keep_alive=int(IDLE_MAX_S),
-            # The host ends the requests before this timeout.
-            timeout_graceful_shutdown=int(REQUESTS_END_S) + 2,
             ws_max_size=host.body_max_bytes(),
         )
         self._server = _EmbeddedServer(config)
@@ -106,16 +104,18 @@ class UvicornServer:
         with suppress(SystemExit):  # uvicorn's way to report a failed start
             await self._server.serve(sockets=[])
 
-    async def stop(self) -> None:
+    async def stop(self, grace_s: float) -> None:
         await self._sweeping.close()
+        # The host ends the requests before this timeout.
+        self._server.config.timeout_graceful_shutdown = int(grace_s) + 2
         self._server.should_exit = True
         if self._server.started:
-            await self._host.stop(self._serving, self._abort_connections)
+            await self._host.stop(self._serving, self._abort_connections, grace_s)
         await self._serving.close()
         # uvicorn leaves the lifespan running if its own wait for it is cancelled.
         if self._lifespan is not None:
             self._lifespan.cancel()
-            await asyncio.wait([self._lifespan], timeout=REQUESTS_END_S)
+            await asyncio.wait([self._lifespan], timeout=GRACE_MIN_S)
 
     def _abort_connections(self) -> None:
         for connection in self._connections:

@@ -185,8 +185,9 @@ class Served:
         self._server = server
         self._stopping = None
 
-    def stop(self):
+    def stop(self, grace_s=0):
         if self._stopping is None:
+            self._server.grace_ends_s = asyncio.get_running_loop().time() + grace_s
             self._stopping = asyncio.create_task(self._server.stop())
         return self._stopping
 
@@ -199,6 +200,7 @@ async def served(app, system, **options):
         node = Served(server, http)
         try:
             await server.start()
+            server.listen()
             yield node
         finally:
             await node.stop()

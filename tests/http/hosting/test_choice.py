@@ -1,12 +1,13 @@
 """What ``actorkit node --api`` takes, and what it says of the rest."""
 
+import asyncio
 import sys
 
 import click
 import pytest
 from aiohttp import web
 
-from actorkit.cli.api_server import ApiServer
+from actorkit.cli.api_server import ApiServer, maker_of
 from actorkit.errors import ConfigurationError
 from actorkit.http import current_system
 from actorkit.http.hosting.host import HostOptions
@@ -30,6 +31,13 @@ def aiohttp_of(system):
     return app
 
 
+class WithoutSignature:
+    __slots__ = ("__call__",)
+
+    def __init__(self):
+        self.__call__ = bare_asgi
+
+
 class Middleware:
     async def __call__(self, *arguments):
         await bare_asgi(*arguments)
@@ -41,11 +49,13 @@ class Middleware:
         aiohttp_of,
         pytest.param(bare_asgi, marks=pytest.mark.thorough),
         pytest.param(lambda system: bare_asgi, marks=pytest.mark.thorough),
+        pytest.param(lambda: bare_asgi, marks=pytest.mark.thorough),
+        pytest.param(WithoutSignature(), marks=pytest.mark.thorough),
         pytest.param(Middleware(), marks=pytest.mark.thorough),
     ],
 )
 async def test_a_node_serves_a_route_that_a_specification_fixes(system, named):
-    async with served(named, system) as node:
+    async with served(maker_of(named, system)(), system) as node:
         async with node.http.post("/stock/add/tea/5") as response:
             assert await response.text() == "5"
         async with node.http.post("/stock/add/tea/-6") as response:
@@ -65,8 +75,17 @@ async def test_the_extra_serves_websockets(system):
         assert await websocket.receive_str() == system.node.name
 
 
-async def made_later(system):
-    return api_of(system)
+def test_only_a_plain_function_of_the_system_runs_outside_the_loop():
+    async def load(system):
+        return system
+
+    async def make(maker):
+        return maker()
+
+    assert asyncio.run(make(maker_of(lambda actors=None: asyncio.run(load(actors)), "system"))) == "system"
+    assert asyncio.run(make(maker_of(lambda: asyncio.get_running_loop().is_running(), "system")))
+    assert asyncio.run(maker_of(load, "system")()) == "system"
+    assert maker_of(lambda debug=False: debug, "system")() is False
 
 
 @pytest.mark.parametrize(
@@ -74,27 +93,26 @@ async def made_later(system):
     [
         (lambda system: None, "NoneType"),
         (lambda system: Middleware, "def api(system)"),
-        (made_later, "a plain function"),
         (lambda environ, start_response: [], "WSGI"),
     ],
 )
 async def test_anything_else_is_refused_with_the_forms_that_work(system, named, expected):
     with pytest.raises(click.ClickException) as refused:
-        ApiServer(named, system)
+        ApiServer(maker_of(named, system)(), system)
     assert expected in refused.value.message
     assert "aiohttp or ASGI application" in refused.value.message
 
 
 async def test_options_that_would_have_no_effect_are_named(system):
-    assert "ApiSettings" in ApiServer(api_of, system, HostOptions(body_max_bytes=10)).unused["body_max_bytes"]
-    unused = ApiServer(aiohttp_of, system, HostOptions(body_max_bytes=10, root_path="/shop")).unused
+    assert "ApiSettings" in ApiServer(api_of(system), system, HostOptions(body_max_bytes=10)).unused["body_max_bytes"]
+    unused = ApiServer(aiohttp_of(system), system, HostOptions(body_max_bytes=10, root_path="/shop")).unused
     assert list(unused) == ["root_path"]
     assert "add_subapp" in unused["root_path"]
 
 
 async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):
     monkeypatch.setitem(sys.modules, "uvicorn", None)
-    ApiServer(aiohttp_of, system)
+    ApiServer(aiohttp_of(system), system)
     with pytest.raises(click.ClickException, match=r"pip install uvicorn websockets.*\[asgi\]"):
         ApiServer(bare_asgi, system)
 

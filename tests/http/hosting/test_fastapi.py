@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from fastapi import BackgroundTasks, FastAPI, Request
+from fastapi import BackgroundTasks, FastAPI, Request, WebSocket
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.responses import PlainTextResponse
 
@@ -12,6 +12,7 @@ from actorkit import Rejected
 from actorkit.http import WriteTokenCookie
 from actorkit.remoting.security import host_and_port
 from tests.http.hosting.applications import ERRORS, served, with_fastapi
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -98,6 +99,23 @@ async def test_an_own_error_page_shows_for_a_bug_but_not_for_a_rejection(system,
             assert response.status == 409
         async with node.http.post("/fail/crash") as response:
             assert await response.text() == "sorry"
+
+
+async def test_a_client_that_leaves_a_task_group_logs_no_error(system, shop, logs):
+    app = FastAPI()
+
+    @app.websocket("/")
+    async def talk(websocket: WebSocket):
+        await websocket.accept()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(shop.wait())
+            tasks.create_task(websocket.receive_text())
+
+    async with served(app, system) as node:
+        async with node.http.ws_connect("/"):
+            pass
+        await until(lambda: "cancelled" in shop.happened)
+    assert [line for line in logs if line["log_level"] == "error"] == []
 
 
 async def test_an_own_500_does_not_wait_for_its_background_task(system, shop):

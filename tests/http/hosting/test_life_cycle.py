@@ -21,13 +21,17 @@ pytestmark = pytest.mark.thorough
 on_both = pytest.mark.parametrize("build", [with_aiohttp, with_fastapi])
 
 
+def set_least_grace(monkeypatch, seconds):
+    for module in ("http.hosting.host", "cli.api_server"):
+        monkeypatch.setattr(f"actorkit.{module}.GRACE_MIN_S", seconds)
+
+
 def events(logs):
     return [line["event"] for line in logs if line["event"].startswith("http.")]
 
 
 async def test_a_stop_ends_sockets_and_api_streams_and_waits_for_requests(app, system, shop, logs, monkeypatch):
-    for module in ("host", "aiohttp_server", "uvicorn_server"):
-        monkeypatch.setattr(f"actorkit.http.hosting.{module}.REQUESTS_END_S", PATIENCE_S)
+    set_least_grace(monkeypatch, PATIENCE_S)
     monkeypatch.setattr("actorkit.http.asgi.POLL_S", 0.02)
     handler = signal.getsignal(signal.SIGTERM)
     async with (
@@ -46,6 +50,21 @@ async def test_a_stop_ends_sockets_and_api_streams_and_waits_for_requests(app, s
             assert await response.json() == 1
     assert shop.happened == ["opened 1", "waits", "closed 2"]
     assert events(logs) == []
+
+
+async def test_a_request_gets_the_grace_period_but_a_stream_does_not(app, system, shop, monkeypatch):
+    set_least_grace(monkeypatch, 0.05)
+    headers = {"Accept": "text/event-stream"}
+    async with served(app, system) as node, node.http.get("/stream?units=1", headers=headers) as stream:
+        waiting = asyncio.ensure_future(node.http.post("/wait"))
+        await until(lambda: shop.happened.count("waits") == 2)
+        node.stop(grace_s=float("inf"))
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await stream.read()
+        await until(lambda: "cancelled" in shop.happened)
+        shop.may_answer.set()
+        async with await waiting as response:
+            assert await response.json() == 1
 
 
 async def test_a_body_may_still_arrive_during_a_stop(app, system, monkeypatch):
@@ -69,7 +88,7 @@ async def test_a_body_may_still_arrive_during_a_stop(app, system, monkeypatch):
 
 
 async def test_an_endless_stream_is_broken_off_before_the_clean_up(app, system, shop, logs, monkeypatch):
-    monkeypatch.setattr("actorkit.http.hosting.host.REQUESTS_END_S", 0.05)
+    set_least_grace(monkeypatch, 0.05)
     async with served(app, system) as node, node.http.get("/stream?units=1") as response:
         await until(lambda: "waits" in shop.happened)
         await node.stop()
@@ -104,7 +123,7 @@ async def test_a_signal_interrupts_the_start_up(build, system, shop):
     server = ApiServer(build(shop, system), system)
     server.bind("127.0.0.1:0")
     stopping = asyncio.Event()
-    starting = asyncio.create_task(_start_server(server, unless=stopping))
+    starting = asyncio.create_task(_start_server(server, system, unless=stopping))
     await until(lambda: shop.happened)
     stopping.set()
     await starting
@@ -120,7 +139,7 @@ async def test_a_clean_up_that_hangs_is_cancelled(build, system, shop, logs, mon
         await shop.wait()
 
     shop.lifespan = lifespan
-    monkeypatch.setattr("actorkit.http.hosting.host.REQUESTS_END_S", 0.05)
+    set_least_grace(monkeypatch, 0.05)
     monkeypatch.setattr("actorkit.http.hosting.host.CLEANUP_MAX_S", 0.5)
     async with served(build(shop, system), system):
         pass

@@ -1,7 +1,9 @@
 """The node's rules for the requests of an aiohttp or a FastAPI application."""
 
 import asyncio
+import decimal
 import gzip
+import logging
 from contextlib import asynccontextmanager, closing
 
 import aiohttp
@@ -206,6 +208,28 @@ async def test_a_client_that_leaves_or_speaks_no_http_logs_no_error_and_no_secre
             assert b" 400 " in await reader.readline()
     assert set(alarms(logs)) <= {"http.server_warning"}
     assert "hunter2" not in repr(logs)
+
+
+async def test_the_root_loggers_level_does_not_turn_the_access_log_on(app, system, caplog, monkeypatch):
+    caplog.set_level(logging.INFO)
+    for name, value in {"level": logging.NOTSET, "handlers": [], "propagate": True}.items():
+        monkeypatch.setattr(logging.getLogger("uvicorn.access"), name, value)  # Other tests' servers change them.
+    async with served(app, system) as node, node.http.post("/stock/add/tea/1?key=hunter2"):
+        pass
+    assert "hunter2" not in caplog.text
+
+
+async def test_a_request_cannot_change_the_precision_of_the_next(app, system, shop):
+    async def add(id, units):
+        decimal.getcontext().prec += units
+        return decimal.getcontext().prec
+
+    with decimal.localcontext(prec=10):
+        async with served(app, system) as node:
+            shop.add = add
+            for _ in range(2):
+                async with node.http.post("/stock/add/tea/1") as response:
+                    assert await response.json() == 11
 
 
 async def test_a_connection_without_a_request_is_closed(app, system, monkeypatch):

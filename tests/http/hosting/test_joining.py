@@ -1,0 +1,90 @@
+"""Beside other nodes, a node runs no work before its application has started."""
+
+import asyncio
+from contextlib import asynccontextmanager, nullcontext
+
+import pytest
+
+from actorkit import ActorSystem
+from actorkit.cli.api_server import ApiServer
+from actorkit.cli.node import _serve
+from actorkit.cli.serving import CommandSystem
+from actorkit.cluster.member import Status
+from tests.http.hosting.applications import Item, Shop, with_aiohttp
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture
+def journal(tmp_path):
+    return f"sqlite:///{tmp_path}/shop.db"
+
+
+@pytest.fixture
+def node(journal, monkeypatch):
+    """Runs a node whose lifespan waits for its shop, and then calls an entity."""
+
+    @asynccontextmanager
+    async def run(shop):
+        @asynccontextmanager
+        async def lifespan(app):
+            await system.served()
+            await shop.wait()
+            yield
+
+        async def consume(system, fence):
+            shop.happened.append("task")
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+        shop.lifespan = lifespan
+        system = CommandSystem(journal, shards=8, operations="", tasks=[consume])
+        server = ApiServer(with_aiohttp(shop, system), system)
+        server.bind("127.0.0.1:0")
+        async with asyncio.TaskGroup() as tasks:
+            serving = tasks.create_task(_serve(system, None, server, nullcontext(), [], 0, 0))
+            yield system
+            serving.cancel()
+
+    return run
+
+
+async def test_a_starting_node_has_calls_and_views_but_no_shards_or_tasks(journal, node, shop):
+    async with ActorSystem(journal, shards=8, operations="") as old:
+        await old.get(Item, "tea").add(5)
+        async with node(shop) as new:
+            await until(lambda: shop.happened)
+            assert new.view(Item.stock).get("tea").value == 5
+            heartbeats = []
+            new.clustering.cluster.on_heartbeat.append(lambda: heartbeats.append(None))
+            await until(lambda: len(heartbeats) > 2)
+            assert new.clustering.cluster.myself.status is Status.JOINING
+            assert len(old.region.served_shards) == 8
+            assert shop.happened == ["waits"]
+            shop.may_answer.set()
+            await until(lambda: new.ready is None)
+            assert new.region.served_shards
+            assert not new.region.leases.waits_for_shards
+            await until(lambda: "task" in shop.happened)
+
+
+async def test_a_starting_node_takes_over_when_the_only_other_one_leaves(journal, node, shop):
+    async with ActorSystem(journal, shards=8, operations="") as old:
+        await old.served()
+        async with node(shop) as new:
+            await until(lambda: shop.happened)
+            await old.stop()
+            shop.may_answer.set()
+            await until(lambda: new.ready is None)
+            assert await new.get(Item, "tea").add(0) == 1
+
+
+async def test_lifespans_call_entities_when_all_nodes_start_together(node):
+    shops = [Shop(), Shop(), Shop()]
+    async with node(shops[0]) as first, node(shops[1]) as second, node(shops[2]) as third:
+        await until(lambda: all("waits" in shop.happened for shop in shops))
+        for shop in shops:
+            shop.may_answer.set()
+        await until(lambda: not (first.ready or second.ready or third.ready))
+        assert await first.get(Item, "tea").add(0) == 3
