@@ -60,7 +60,8 @@ def test_a_copy_installs_with_the_wheel_passes_its_tests_and_serves(tmp_path: Pa
         assert all((copy / source).exists() for source in sources.split())
     shutil.rmtree(copy / "market")  # Only the installed package is left to import.
 
-    tested = finished([str(actorkit.with_name("python")), "-m", "pytest"], copy, installed=True)
+    # pytest would spend seconds on rewriting the assertions of actorkit, because it has a plugin.
+    tested = finished([str(actorkit.with_name("python")), "-m", "pytest", "--assert=plain"], copy, installed=True)
     assert tested.returncode == 0, tested.stdout + tested.stderr
     assert "2 passed" in tested.stdout
 
