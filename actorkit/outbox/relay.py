@@ -19,6 +19,8 @@ dead-lettered, and does not block its channel.
 **Partitions.** Each partition has its own relay. A delivery to another partition ends only once the handled messages
 are deleted; see ``actorkit.journal.partitioned.messages``.
 
+**Sharded actors** run their reminders at least once, and remove them themselves; see ``actorkit.sharded.reminders``.
+
 Log events and task names call the relay the *courier*.
 """
 
@@ -37,8 +39,17 @@ from actorkit._util.backoff import backoff_s
 from actorkit._util.clock import Clock
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit._util.stalls import stall_watch
-from actorkit.errors import ActorkitError, HandlerFailed, JournalError, JournalUnavailable, Overloaded, Rejected
-from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.errors import (
+    ActorkitError,
+    HandlerFailed,
+    JournalError,
+    JournalUnavailable,
+    OutcomeUnknown,
+    Overloaded,
+    Rejected,
+    Unavailable,
+)
+from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.journal.engine.checks import NUMBER_BITS
 from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.parts import parts_of
@@ -46,7 +57,7 @@ from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminde
 from actorkit.journal.records import POSTED
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.messages import DELIVERY, delivered
+from actorkit.persistence.messages import ACTOR_COMMAND, DELIVERY, RING_NAME, delivered
 from actorkit.persistence.records import (
     StoredReminder,
     decode_stored_reminder,
@@ -110,6 +121,10 @@ _UNAVAILABLE_MAX_S: Final = 10.0
 """The longest wait before a delivery to an unavailable receiver is retried."""
 _TRIES_OF_UNREADABLE: Final = 6
 """An undecodable reminder is treated as if it had failed this many times. It is then retried in about 30 s."""
+_ACTOR_TRIES_MAX: Final = 16
+"""A sharded actor's reminder is dead-lettered when its command has failed this often, by default after 4 hours."""
+_ACTOR_UNAVAILABLE_TRIES: Final = 4
+"""Only so many of those tries are spent on an unavailable actor."""
 
 
 class Relay:
@@ -244,7 +259,8 @@ class Relay:
                 due_us = 0
         for reminder in append.reminders:
             if (key := (append.stream, reminder.name, False)) in in_progress:
-                in_progress[key] += 1
+                if reminder.at_us:
+                    in_progress[key] += 1
                 if key in self._unfired:
                     # The reminder was replaced or cancelled, so its command would only have to be undone.
                     self._end_delivery(self._unfired.pop(key), may_have_more=True)
@@ -464,6 +480,11 @@ class Relay:
             # A reminder for another entity's command becomes a message to that entity when it is due.
             self._append(due, settles=_acknowledgement(due), sends=(Sending(reminder.target, due.calls[0][1]),))
             return
+        if target == due.stream:
+            first = reminder or _call_of(due)
+            if first is not None and first.handler.startswith(ACTOR_COMMAND):
+                self._ring(due, first)
+                return
         other = self._other_partition(target) if self._router is not None and due.lane else None
         if other is not None and other.is_stalled:
             self._retry_later(due, JournalUnavailable(other.why_stalled))
@@ -483,6 +504,47 @@ class Relay:
         call.attempt = 1 + (due.tries > 0)
         self._calls[due.stream, due.name, due.lane] = call
         self._region.begin(call).add_done_callback(partial(self._answered, due, other is not None))
+
+    def _ring(self, due: Due, reminder: StoredReminder) -> None:
+        """Deliver a reminder to the sharded actor whose state is in ``due.stream``."""
+        number, data = due.calls[0]
+        key = due.stream, due.name, due.lane
+        if due.lane:
+            # A dead letter is retried as a message, which only an entity could acknowledge.
+            data = encode_stored_call(msgspec.structs.replace(reminder, tries=0))
+            again = Reminder(f"dead letter {abs(number)}", self._clock.wall_us(), data)
+            self._append(due, settles=Settlement(due.stream, number), reminders=(again,))
+            return
+        keeper = PersistenceId.parse(due.stream)
+        pid = PersistenceId(keeper.type.removesuffix(".state"), keeper.id)
+        handler = self._region.actors.handler(pid.type, RING_NAME)
+        call: Call[Any] = Call(self._region, pid, handler, (due.name, number, data))
+        call.deadline_s = self._settings.delivery_deadline_s
+        call.trace = Trace(reminder.correlation, reminder.causation, reminder.trace_parent, reminder.origin)
+        self._calls[key] = call
+        self._region.begin(call).add_done_callback(partial(self._rung, due, reminder.tries))
+
+    def _rung(self, due: Due, tries: int, future: asyncio.Future[str]) -> None:
+        if future.cancelled():
+            return
+        error = future.exception()
+        if self._closed:
+            return
+        actor = str(self._calls.pop((due.stream, due.name, False)).pid)
+        if error is None and future.result():
+            error = Unavailable(actor, future.result())
+        elif isinstance(error, OutcomeUnknown) and tries + 1 >= _ACTOR_TRIES_MAX:
+            error = Rejected(f"The reminder {due.name!r} kept failing. {error}")
+        if error is None:
+            self._conclude(due, None)
+        elif isinstance(error, Rejected):
+            self._region.services.counters.messages_refused += 1
+            _log.warning("sharded.reminder_refused", actor=actor, reminder=due.name, why=str(error))
+            self._append(due, settles=Settlement(due.stream, due.at_us, due.name, encode_rejection(b"", error)))
+        elif isinstance(error, OutcomeUnknown):
+            self._retry_later(due, error, has_run=True)
+        else:
+            self._retry_later(due, error, counts=tries < _ACTOR_UNAVAILABLE_TRIES)
 
     def _reject(self, due: Due, dead_letter: Settlement, error: BaseException | None) -> None:
         if error is None:
@@ -532,7 +594,7 @@ class Relay:
         else:
             self._end_delivery(due, may_have_more=may_have_more)
 
-    def _retry_later(self, due: Due, error: BaseException) -> None:
+    def _retry_later(self, due: Due, error: BaseException, *, has_run: bool = False, counts: bool = True) -> None:
         """Schedule the retry of a failed delivery, with exponential backoff."""
         self.failed += 1
         reminder = None if due.lane else _call_of(due)
@@ -540,7 +602,7 @@ class Relay:
         settings = self._settings
         # A handler that failed will probably fail again, but an unavailable receiver may return at any time.
         unavailable_s = min(settings.due_poll_s, _UNAVAILABLE_MAX_S)
-        longest_s = settings.redelivery_max_s if isinstance(error, HandlerFailed) else unavailable_s
+        longest_s = settings.redelivery_max_s if has_run or isinstance(error, HandlerFailed) else unavailable_s
         delay_s = backoff_s(tries, settings.redelivery_first_s, longest_s)
         at_us = self._clock.wall_us() + int(delay_s * 1e6)
         if (key := (due.stream, due.name, due.lane)) in self._failing or len(self._failing) < _FAILING_MAX:
@@ -556,7 +618,7 @@ class Relay:
             self._append(due, lanes=(Lane(due.name, at_us, tries),))
         else:
             again = due.calls[0][1]
-            if reminder is not None:
+            if reminder is not None and counts:
                 again = encode_stored_call(msgspec.structs.replace(reminder, tries=tries))
             self._append(due, settles=_acknowledgement(due), reminders=(Reminder(due.name, at_us, again),))
 

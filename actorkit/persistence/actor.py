@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
 from actorkit import program
-from actorkit._util.unix_time import from_unix_us
 from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
@@ -21,7 +20,7 @@ from actorkit.persistence.declaration import EntityType, entity_type_of, state_a
 from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
 from actorkit.persistence.extension.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
-from actorkit.persistence.reminders import AHEAD_UTC, set_reminder
+from actorkit.persistence.reminders import AHEAD_UTC, due_time_us, set_reminder
 from actorkit.persistence.state import State
 
 S = TypeVar("S", bound=State)
@@ -31,7 +30,6 @@ T = TypeVar("T")
 
 _SENDS_MAX: Final = 4096
 """The most messages that one command may send. The journal has this many message numbers for each command."""
-_REMINDER_NAME_MAX_CHARS: Final = 256
 
 
 def _is_period(value: object) -> bool:
@@ -250,20 +248,7 @@ class PersistentActor(Generic[S, E]):
             ValueError: The name or the time is invalid.
         """
         decision = decision_of(self._entity, "sets reminders")
-        if not 1 <= len(name) <= _REMINDER_NAME_MAX_CHARS:
-            raise ValueError(
-                f"A reminder's name must have 1 to {_REMINDER_NAME_MAX_CHARS} characters, not {len(name)}."
-            )
-        needs = "after=timedelta(...) or at=datetime(...)"
-        if (after is None) == (at is None):
-            raise ValueError(f"The reminder {name!r} needs either {needs}, and not both.")
-        if isinstance(at, datetime):
-            if at.tzinfo is None:
-                raise ValueError(f"The time of the reminder {name!r} has no time zone. Pass an aware datetime.")
-            after = at - from_unix_us(decision.time_us)
-        if not isinstance(after, timedelta):
-            raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
-        at_us = decision.time_us + after // timedelta(microseconds=1)
+        at_us = due_time_us(name, after, at, decision.time_us)
         _, stored = decision.stored(call)
         decision.count(len(stored))
         is_wall_time = at is not None and at.tzinfo is not AHEAD_UTC and at_us != decision.time_us

@@ -61,6 +61,8 @@ class EntityType:
                 f"{name!r} is not a valid name for an entity type. Use a non-empty name without a slash."
             )
         self.cls = cls
+        self.actor_commands: dict[str, Handler] = {}
+        """If this type stores a sharded actor's state: that actor's commands, by their names in its reminders."""
         self.name = name
         self.state = state
         events = tuple(event for event in events if event is not Deleted)
@@ -191,7 +193,7 @@ class EntityType:
         """The stored name and the encoded schema of each command."""
         return [
             (name, encode_schema(schema_of(handler.signature.as_record())))
-            for name, handler in sorted(self.by_stored_name.items())
+            for name, handler in sorted((self.by_stored_name | self.actor_commands).items())
             if handler.kind.is_sendable
         ]
 

@@ -37,15 +37,20 @@ DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
 
+ACTOR_COMMAND: Final = "actorkit.actor."
+"""Precedes the command's name in a reminder of a sharded actor. Release 0.6.0 keeps retrying such a reminder."""
+RING_NAME: Final = "actorkit.reminder"
+"""The built-in handler with which a sharded actor receives its reminders; see ``sharded.reminders``."""
 
-def _reject_damaged(self: Any) -> None:
+
+def reject_damaged(self: Any) -> None:
     raise Rejected(
         "The message does not match its checksum, so it was damaged in the database. Look it up in a backup, make its "
         "call yourself, and drop this dead letter."
     )
 
 
-_DAMAGED: Final = Handler(COMMAND, Signature("a damaged message", _reject_damaged, {}), "(damaged)", _reject_damaged)
+_DAMAGED: Final = Handler(COMMAND, Signature("a damaged message", reject_damaged, {}), "(damaged)", reject_damaged)
 """Runs in place of a damaged call, which thus becomes a dead letter and does not block its channel."""
 
 

@@ -6,11 +6,12 @@ clock. The reminder also carries its time as the entity sees it, so that its com
 
 from __future__ import annotations
 
-from datetime import timedelta, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Final
 
 from msgspec.structs import replace
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.journal.protocols import Reminder
 from actorkit.logs import get_logger
 from actorkit.persistence.decision import Decision
@@ -23,10 +24,27 @@ AHEAD_UTC: Final = timezone(timedelta(0), "UTC")
 MARK_US: Final = 617
 """The last digits of ``context.now_us`` while the entity is ahead. This mark outlasts serialization."""
 
+_NAME_MAX_CHARS: Final = 256
 _SPREAD_US: Final = 1_000
 _MANY: Final = 10_000
 
 _log = get_logger("actorkit.persistence")
+
+
+def due_time_us(name: str, after: object, at: object, now_us: int) -> int:
+    """Check the name and the time that were given to ``remind``, and return that time."""
+    if not 1 <= len(name) <= _NAME_MAX_CHARS:
+        raise ValueError(f"A reminder's name must have 1 to {_NAME_MAX_CHARS} characters, not {len(name)}.")
+    needs = "after=timedelta(...) or at=datetime(...)"
+    if (after is None) == (at is None):
+        raise ValueError(f"The reminder {name!r} needs either {needs}, and not both.")
+    if isinstance(at, datetime):
+        if at.tzinfo is None:
+            raise ValueError(f"The time of the reminder {name!r} has no time zone. Pass an aware datetime.")
+        after = at - from_unix_us(now_us)
+    if not isinstance(after, timedelta):
+        raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
+    return now_us + after // timedelta(microseconds=1)
 
 
 def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_wall_time: bool = False) -> None:

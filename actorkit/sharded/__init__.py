@@ -6,6 +6,7 @@ An instance lives on the owner of its id's shard. Its calls travel like those of
 - ``actor``: ``ShardedActor``, the base class. ``activation`` has what belongs to one instance, such as its timers.
 - ``declaration``: the checked form of a class. ``registry`` finds the classes by name.
 - ``stored_state``: an instance's loads and saves. ``keeper`` is the entity that stores them.
+- ``reminders``: the stored form of a reminder, and the turn that runs it.
 - ``host``: the table of a node's actors, which takes their calls from the region.
 - ``cell``: the mailbox of one id, and the life of its instances.
 - ``turn``: one run of the user's code, which can be cancelled or abandoned.

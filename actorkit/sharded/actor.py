@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Coroutine
-from datetime import timedelta
+from collections.abc import Awaitable, Callable, Coroutine
+from datetime import datetime, timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
 
@@ -11,12 +11,15 @@ from actorkit import logs, program
 from actorkit._util.clock import Clock
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.errors import DeclarationError
+from actorkit.journal.protocols import Reminder
 from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.persistence.reminders import due_time_us
 from actorkit.persistence.state import State
 from actorkit.sharded.activation import Activation, ShardedTimers, StopReason
 from actorkit.sharded.declaration import ShardedType
 from actorkit.sharded.keeper import declare_keeper
+from actorkit.sharded.reminders import stored_call
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as TypeVarWithDefault
@@ -26,11 +29,13 @@ if TYPE_CHECKING:
     S = TypeVarWithDefault("S", bound=State, default=Any)
 
     class _Typed(Generic[S]):
-        """The members of an actor with a state. A class without one may use their names, so two of them are untyped."""
+        """The members of an actor with a state. Other classes may use their names, so the methods are untyped."""
 
         state: S
         save: Any
         delete: Any
+        remind: Any
+        forget: Any
 
 else:
     S = TypeVar("S", bound=State)
@@ -55,6 +60,9 @@ class ShardedActor(_Typed[S]):
     `self.state` is loaded before `started`. `await self.save()` returns once the state is durable, and a changed state
     is also saved when the instance stops. `await self.delete()` removes the stored state. Both are refused once a newer
     instance has loaded the state. The class line takes `version`, as that of a `StateActor` does.
+
+    `self.remind("close", self.close(), after=timedelta(hours=1))` sets a durable reminder, and `self.forget("close")`
+    cancels it. Both are saved with the state. The command runs at least once, and starts the actor if necessary.
 
     Without brackets, the actor has only its memory::
 
@@ -87,7 +95,7 @@ class ShardedActor(_Typed[S]):
 
     __sharded_type__: ClassVar[ShardedType | None] = None
     __not_an_entity__: ClassVar[str] = (
-        "is a ShardedActor. It has no events, cannot receive messages or reminders, and cannot "
+        "is a ShardedActor. It has no events, cannot receive an entity's messages or reminders, and cannot "
         "be awaited by a workflow function. Call a subclass of ShardedActor through system.get(...): from a @step, a "
         "request handler or another ShardedActor."
     )
@@ -195,6 +203,22 @@ class ShardedActor(_Typed[S]):
         return self.system.get(type(self), self.entity_id)
 
 
+class _UnlessInherited:
+    """A method that gives way to the member of a later base class. Mixins had these names before actorkit did."""
+
+    def __init__(self, method: Callable[..., None]) -> None:
+        self._method = method
+
+    def __set_name__(self, base: Any, name: str) -> None:
+        self._base = base
+
+    def __get__(self, instance: Any, owner: Any) -> Any:
+        later: Any = super(self._base, owner)
+        if instance is not None:
+            later = super(self._base, instance)
+        return getattr(later, self._method.__name__, self._method.__get__(instance, owner))
+
+
 class _Stored(ShardedActor, Generic[S]):
     """What ``ShardedActor[S]`` is at run time. So a class without a state gets none of these names."""
 
@@ -233,9 +257,23 @@ class _Stored(ShardedActor, Generic[S]):
         return self.__activation__.stored.save()
 
     def delete(self) -> Coroutine[Any, Any, None]:
-        """Removes the stored state, and gives `self.state` its defaults. It fails as `save` does."""
+        """Removes the stored state and all reminders, and gives `self.state` its defaults. It fails as `save` does."""
         assert self.__activation__.stored is not None
         return self.__activation__.stored.delete()
+
+    @_UnlessInherited
+    def remind(self, name: str, call: object, *, after: timedelta | None = None, at: datetime | None = None) -> None:
+        """Schedules one of this actor's commands, with the arguments of `PersistentActor.remind`."""
+        activation = self.__activation__
+        assert activation.stored is not None
+        at_us = due_time_us(name, after, at, activation.home.services.clock.wall_us())
+        activation.stored.change_reminder(Reminder(name, at_us, stored_call(call, activation.home.pid, at_us)))
+
+    @_UnlessInherited
+    def forget(self, name: str) -> None:
+        """Cancels a reminder. Does nothing if there is none."""
+        assert self.__activation__.stored is not None
+        self.__activation__.stored.change_reminder(Reminder(name, 0))
 
 
 _Stored.__sharded_type__ = None

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeAlias, TypeVar
 
 from actorkit.journal.protocols import NewEvent
@@ -19,9 +20,13 @@ from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
+from actorkit.persistence.kinds import COMMAND
+from actorkit.persistence.messages import ACTOR_COMMAND
+from actorkit.persistence.reminders import set_reminder
 from actorkit.persistence.state import State
 from actorkit.persistence.state_actor import StateActor
 from actorkit.persistence.state_records import StateType
+from actorkit.sharded.declaration import SHARDED_COMMAND
 
 S = TypeVar("S", bound=State)
 
@@ -57,6 +62,30 @@ class Keeper(StateActor[S]):
         """Store a state, and return the next ticket. Return ``None`` if the ticket is outdated."""
         if not self._is_latest(ticket):
             return None
+        return self._store(version, payload)
+
+    @command
+    def save_with_reminders(
+        self, ticket: Ticket, version: int, payload: bytes, reminders: list[tuple[str, int, bytes]]
+    ) -> Ticket | None:
+        """Like ``save``, and apply each ``Reminder`` in the same commit. Release 0.6.0 answers ``Unavailable``."""
+        if not self._is_latest(ticket):
+            return None
+        for name, at_us, call in reminders:
+            if call:
+                set_reminder(current_decision(), name, at_us, call, is_wall_time=True)
+            else:
+                self.forget(name)
+        return self._store(version, payload)
+
+    @command
+    def remove(self, ticket: Ticket) -> Ticket | None:
+        """Like ``save``, but delete the state."""
+        if not self._is_latest(ticket):
+            return None
+        return self._delete()
+
+    def _store(self, version: int, payload: bytes) -> Ticket:
         entity = self._entity
         declared = self._declared()
         record = NewEvent(STATE_RECORD, version, payload)
@@ -68,13 +97,6 @@ class Keeper(StateActor[S]):
         entity.state = state
         entity.newer_fields = newer_fields
         return self._ticket()
-
-    @command
-    def remove(self, ticket: Ticket) -> Ticket | None:
-        """Like ``save``, but delete the state."""
-        if not self._is_latest(ticket):
-            return None
-        return self._delete()
 
     def _delete(self) -> Ticket:
         entity: Any = self._entity
@@ -99,4 +121,7 @@ def declare_keeper(actor: type[Any], name: str, state: type[State], version: int
     names = {"__module__": actor.__module__, "__qualname__": actor.__qualname__}
     keeper: type[Keeper[Any]] = types.new_class(actor.__name__, (Keeper,), exec_body=lambda body: body.update(names))
     keeper.entity_type = _KeeperType(keeper, f"{name}.state", state, version, names_around(actor))
+    for handler in actor.__sharded_type__.handlers.values():
+        if handler.kind is SHARDED_COMMAND:
+            keeper.entity_type.actor_commands[ACTOR_COMMAND + handler.name] = replace(handler, kind=COMMAND)
     return keeper

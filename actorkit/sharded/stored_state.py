@@ -1,23 +1,35 @@
-"""The stored state of one instance: its load, its saves and its unsaved changes. ``keeper`` has the other end."""
+"""The stored state of one instance: its load, its saves and its unsaved changes. ``keeper`` has the other end.
+
+Between saves a state may hold anything, so only a save can tell that a wrong value is a mistake. The last save has no
+caller to tell. It stores a state that is merely too large, and otherwise the latest state that had no wrong value.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
-from actorkit.journal.protocols import NewEvent
+from actorkit.journal.protocols import NewEvent, Reminder
+from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
+from actorkit.persistence.messages import RING_NAME
 from actorkit.persistence.newer_fields import NewerFields
 from actorkit.persistence.state_records import STATE_MAX_BYTES, StateType
 from actorkit.sharded.keeper import Ticket
-from actorkit.sharded.turn import current_turn, watch_unsent
+from actorkit.sharded.turn import TurnKind, current_turn, watch_unsent
 from actorkit.sharding.shard import Shard
 
+_log = get_logger("actorkit.sharded")
 _RETRY_S: Final = 0.25
+_UNCHECKED_MAX: Final = 16
+_UNCHECKED_MAX_S: Final = 0.1
+_SAVE_TIMER: Final = "actorkit.save"
+_LAST_SAVE_MAX_BYTES: Final = 2 * STATE_MAX_BYTES
+_REMINDERS_MAX_BYTES: Final = 400_000
+"""A state and its unsaved reminders must fit into the arguments of one call."""
 _UNKNOWN: Final = b""
 """Stands for a state that cannot be encoded, or for a stored state that is in doubt."""
 
@@ -27,6 +39,9 @@ class Instance(Protocol):
 
     home: Any
     actor: Any
+
+    @property
+    def timers(self) -> Any: ...
 
     def stop(self, reason: Any) -> None: ...
 
@@ -49,6 +64,8 @@ class StoredState:
     __slots__ = (
         *("_instance", "_is_closed", "_is_new", "_keeper", "_lock", "_marked", "_newer_fields", "_saved", "_shard"),
         *("_tenure", "_ticket", "_type", "_has_commands", "_has_just_deleted", "_is_undone"),
+        *("_savable", "_turn_name", "_max_bytes", "_reminders", "_reminded", "_written", "_deletions", "_must_remove"),
+        *("may_have_reminders", "ringing", "_unchecked"),
     )
 
     def __init__(self, keeper: type[Any], instance: Instance, shard: Shard) -> None:
@@ -62,7 +79,25 @@ class StoredState:
         """``None`` while the outcome of a write is unknown."""
         self._newer_fields: NewerFields | None = None
         self._saved = _UNKNOWN
-        self._marked = _UNKNOWN
+        self._marked = _UNKNOWN, 0
+        """The encoded state and the value of ``_reminded`` to which ``undo`` returns."""
+        self._savable = self._marked
+        """The latest mark that the last save could store."""
+        self._unchecked: list[tuple[bytes, int, str]] = []
+        """The marks since the last check, each with the name of the turn before it."""
+        self._turn_name: str = TurnKind.STARTED.value
+        self._max_bytes = STATE_MAX_BYTES
+        self._reminders: dict[int, Reminder] = {}
+        """The unsaved changes to reminders, each under the value that it gave ``_reminded``."""
+        self._reminded = 0
+        """The total size of this instance's changes to reminders. Those up to ``_written`` are done with."""
+        self._written = 0
+        self.ringing: str | None = None
+        """The name of the reminder that is being delivered, until the actor replaces or cancels it."""
+        self.may_have_reminders = False
+        self._deletions = 0
+        self._must_remove = False
+        """True after a deletion with an unknown outcome. The next write repeats it first."""
         self._is_new = False
         """True while the journal leaves the state, or a part of it, to the defaults."""
         self._is_closed = False
@@ -82,10 +117,14 @@ class StoredState:
             )
             self._newer_fields, is_whole = declared.compare(state, record)
             self._is_new = not is_whole
+            self.may_have_reminders = True
         else:
             state = declared.new_state()
             self._is_new = True
         self._saved = declared.state_encoding.encode(state)
+        self._mark_savable(self._saved)
+        if len(payload) > STATE_MAX_BYTES:
+            self._max_bytes = max(len(self._saved), STATE_MAX_BYTES)
         return state
 
     def save(self) -> Coroutine[Any, Any, None]:
@@ -96,6 +135,11 @@ class StoredState:
 
     async def save_at_last(self) -> None:
         """Save until it succeeds, or cannot succeed. The cell limits the time."""
+        self._max_bytes = _LAST_SAVE_MAX_BYTES
+        try:
+            self._checked(self._encoded())
+        except Exception as error:  # noqa: BLE001 - the checks of the user's classes may raise anything
+            self._fall_back(error)
         while True:
             try:
                 return await self.save()
@@ -113,12 +157,62 @@ class StoredState:
     def is_unsaved(self) -> bool:
         if self._is_closed:
             return False
-        return self._saved == _UNKNOWN or self._encoded() != self._saved or (self._is_new and self._has_commands)
+        return self._must_remove or bool(self._reminders) or self._is_change(self._encoded())
 
-    def mark(self) -> None:
+    def _is_change(self, encoded: bytes) -> bool:
+        return self._saved == _UNKNOWN or encoded != self._saved or (self._is_new and self._has_commands)
+
+    def mark(self, turn_name: str) -> None:
         """Note the state to which ``undo`` returns, before a handler. A write moves the mark when it is asked for."""
-        self._marked = self._encoded()
+        encoded = self._encoded()
+        if self._marked != (encoded, self._reminded):
+            self._marked = encoded, self._reminded
+            self._unchecked.append((encoded, self._reminded, self._turn_name))
+            if len(encoded) > self._max_bytes:
+                self._warn(self._too_large(encoded), self._turn_name)
+            if len(self._unchecked) == 1:
+                self._instance.home.shared.loop.call_later(_UNCHECKED_MAX_S, self._check_marks)
+            elif len(self._unchecked) >= _UNCHECKED_MAX:
+                self._check_marks()
+        self._turn_name = turn_name
         self._has_just_deleted = False
+
+    def _mark_savable(self, encoded: bytes) -> None:
+        self._marked = self._savable = encoded, self._reminded
+        self._unchecked.clear()
+
+    def _check_marks(self) -> None:
+        """Find the latest savable mark. Decoding costs three encodings, so a busy actor decodes only few marks."""
+        fault: tuple[object, str] | None = None
+        for encoded, reminded, turn_name in reversed(self._unchecked):
+            if not 0 < len(encoded) <= _LAST_SAVE_MAX_BYTES:
+                fault = "the state cannot be encoded, or is too large", turn_name
+                continue
+            try:
+                self._type.state_encoding.decode(encoded)
+            except Exception as error:  # noqa: BLE001 - as above
+                fault = str(error), turn_name
+            else:
+                self._savable = encoded, reminded
+                break
+        self._unchecked.clear()
+        if fault is not None:
+            self._warn(*fault)
+
+    def _warn(self, why: object, turn_name: str) -> None:
+        home = self._instance.home
+        if home.pid.type not in home.shared.warned:
+            home.shared.warned.add(home.pid.type)
+            hint = "Correct that handler or the declared type. If the instance stops now, it can lose changes."
+            _log.warning("sharded.state_unsavable", actor=str(home.pid), after=turn_name, why=str(why), hint=hint)
+
+    def growth_error(self) -> ValueTooLarge | None:
+        """Return the error for a turn that has enlarged a state which was already stored beyond the limit."""
+        if self._max_bytes > STATE_MAX_BYTES:
+            encoded = self._encoded()
+            if len(encoded) > max(self._max_bytes, len(self._marked[0])):
+                return self._too_large(encoded)
+        return None
 
     def command_succeeded(self) -> None:
         if not self._has_just_deleted:
@@ -126,19 +220,72 @@ class StoredState:
 
     def undo(self) -> None:
         self._is_undone = True
-        # A state that was invalid at the mark is not saved either, because each save checks it.
-        with suppress(Exception):
-            self._instance.actor.state = self._type.state_encoding.decode(self._marked)
+        try:
+            self._return_to(*self._marked)
+        except Exception as error:  # noqa: BLE001 - as above
+            self._fall_back(error)
+
+    def _fall_back(self, error: Exception) -> None:
+        self._check_marks()
+        self._warn(error, self._turn_name)
+        _log.error("sharded.changes_lost", actor=str(self._instance.home.pid), why=str(error))
+        self._return_to(*self._savable)
+
+    def _return_to(self, encoded: bytes, reminded: int) -> None:
+        self._instance.actor.state = self._type.state_encoding.decode(encoded)
+        self._reminders = {end: each for end, each in self._reminders.items() if end <= reminded}
 
     def _encoded(self) -> bytes:
+        if type(getattr(self._instance.actor, "state", None)) is not self._type.state:
+            return _UNKNOWN
         try:
             return self._type.state_encoding.encode(self._instance.actor.state)
         except Exception:  # noqa: BLE001 - the state may hold anything, and a save reports that
             return _UNKNOWN
 
+    # ------------------------------------------------------------------------------------------------------ reminders
+
+    def change_reminder(self, change: Reminder) -> None:
+        """Set or cancel a reminder with the next save. If the running turn makes none, a timer does."""
+        self._check_writer()
+        # Encoding refuses a name that would fail every later save. A time and the framing take at most 20 bytes.
+        end = self._reminded + len(change.name.encode()) + len(change.call) + 20
+        if end - self._written > _REMINDERS_MAX_BYTES:
+            raise ValueTooLarge(
+                f"The unsaved reminders of {self._instance.home.pid} exceed {_REMINDERS_MAX_BYTES:,} bytes. Await "
+                "self.save() between them, or give their commands smaller arguments."
+            )
+        if not self._reminders:
+            self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
+        self._reminded = end
+        self._reminders[end] = change
+        if change.name == self.ringing:
+            self.ringing = None
+
+    async def _save_unasked(self) -> None:
+        try:
+            await self.save_reminders()
+        except CallError as error:
+            _log.warning("sharded.not_saved", actor=str(self._instance.home.pid), why=str(error))
+        finally:
+            if self._reminders or self._must_remove:
+                self._instance.timers.once(_SAVE_TIMER, 1, self._save_unasked)
+
+    async def save_reminders(self) -> None:
+        """Bring the journal's reminders up to date."""
+        if self._reminders or self._must_remove or self._lock.locked():
+            await self._store(only_changes=True)
+
+    async def save_after_reminder(self) -> None:
+        if self.ringing is not None:
+            self.change_reminder(Reminder(self.ringing, 0))
+        await self._store(only_changes=True)
+
     # --------------------------------------------------------------------------------------------------------- writes
 
     def _check_writer(self) -> None:
+        if self._is_closed:
+            raise self._refusal("the instance has ended")
         turn = current_turn.get()
         if self._is_undone and (turn is None or turn.has_ended):
             # The task may have made changes during the failed handler, which are gone.
@@ -146,7 +293,15 @@ class StoredState:
 
     async def _save(self, unawaited: _Unawaited) -> None:
         unawaited.report = None
-        self._check_writer()
+        turn = current_turn.get()
+        # A handler or a start may have chosen the defaults, and relies on its save to find a newer instance.
+        is_deliberate = (
+            turn is not None and not turn.has_ended and (turn.call is not None or turn.kind is TurnKind.STARTED)
+        )
+        await self._store(only_changes=not is_deliberate)
+
+    def _checked(self, encoded: bytes) -> tuple[bytes, Any]:
+        """Return the state's payload and a copy of the state. Raises ``TypeError`` if it cannot be saved."""
         declared = self._type
         state = self._instance.actor.state
         if type(state) is not declared.state:
@@ -154,35 +309,79 @@ class StoredState:
                 f"The state of {declared.cls.__qualname__} must be a {declared.state.__qualname__}, not a "
                 f"{type(state).__qualname__}. To remove it, await self.delete()."
             )
-        encoded = self._encoded()
         payload, checked = declared.state_encoding.store(state, "state", encoded=encoded)
-        if len(payload) > STATE_MAX_BYTES:
-            raise ValueTooLarge(
-                f"The state of {declared.cls.__qualname__} has {len(payload):,} bytes, and the limit is "
-                f"{STATE_MAX_BYTES:,}, because each save stores all of it. Split it among several ids."
-            )
+        if len(payload) > self._max_bytes:
+            raise self._too_large(payload)
+        return payload, checked
+
+    def _too_large(self, payload: bytes) -> ValueTooLarge:
+        return ValueTooLarge(
+            f"The state of {self._type.cls.__qualname__} has {len(payload):,} bytes, and the limit is "
+            f"{STATE_MAX_BYTES:,}, because each save stores all of it. Split it among several ids."
+        )
+
+    async def _store(self, *, only_changes: bool) -> None:
+        self._check_writer()
+        encoded = self._encoded()
+        payload, checked = self._checked(encoded)
+        reminded = self._reminded
+        deletions = self._deletions
         # Another task's handler may fail before the write has ended. Its undo must keep what this save acknowledges.
-        self._marked = encoded
+        self._mark_savable(encoded)
         async with self._lock:
-            await self._settle()
-            record = declared.as_stored(checked, payload, self._newer_fields)
+            if self._must_remove:
+                await self._settle()
+                await self._write("remove")
+                self._must_remove = False
+            if deletions != self._deletions:
+                # This state has been deleted while the save waited.
+                return
+            reminders = [tuple(each) for end, each in self._reminders.items() if end <= reminded]
+            # A cancellation alone must not make an id exist.
+            has_effect = any(call or self.may_have_reminders for _, _, call in reminders)
+            if not only_changes or has_effect or self._is_change(encoded):
+                await self._write_state(self._type.as_stored(checked, payload, self._newer_fields), reminders)
+                self._saved = encoded
+            self._written = reminded
+            self._reminders = {end: each for end, each in self._reminders.items() if end > reminded}
+
+    async def _write_state(self, record: NewEvent, reminders: list[Any]) -> None:
+        await self._settle()
+        if reminders:
+            await self._write("save_with_reminders", record.version, record.payload, reminders)
+        else:
             await self._write("save", record.version, record.payload)
-            self._saved = encoded
-            self._is_new = False
+        self._is_new = False
+        self.may_have_reminders = True
 
     async def _delete(self, unawaited: _Unawaited) -> None:
         unawaited.report = None
         self._check_writer()
         async with self._lock:
             await self._settle()
-            await self._write("remove")
-            self._instance.actor.state = self._type.new_state()
-            self._newer_fields = None
-            self.mark()
-            self._saved = self._marked
-            self._is_new = True
-            self._has_just_deleted = True
-            self._has_commands = False
+            try:
+                await self._write("remove")
+            except (OutcomeUnknown, asyncio.CancelledError):
+                # The reminders may be gone, so no save may bring the state back without them.
+                self._reset()
+                self._must_remove = True
+                self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
+                raise
+            self._reset()
+
+    def _reset(self) -> None:
+        self._instance.actor.state = self._type.new_state()
+        self._newer_fields = None
+        self._saved = self._encoded()
+        self._mark_savable(self._saved)
+        self._reminders = {}
+        self._written = self._reminded
+        self.ringing = None
+        self._deletions += 1
+        self.may_have_reminders = False
+        self._is_new = True
+        self._has_just_deleted = True
+        self._has_commands = False
 
     async def _settle(self) -> None:
         if self._ticket is None:
@@ -191,13 +390,18 @@ class StoredState:
 
     async def _write(self, command: str, *args: Any) -> None:
         call = self._call(command, self._ticket, *args)
+        turn = current_turn.get()
+        if turn is not None and turn.call is not None and turn.call.handler.name == RING_NAME:
+            # Load shedding spares a call with a fence. A refusal would only make the reminder's command run again.
+            call.fence = self._shard.number, self._tenure
         try:
             self._ticket = await call
         except (Unavailable, Overloaded):
             raise
         except BaseException:
             self._ticket = None
-            self._saved = _UNKNOWN
+            if command != "remove":
+                self._saved = _UNKNOWN
             raise
         if self._ticket is None:
             self.close()

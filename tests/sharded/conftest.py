@@ -9,7 +9,7 @@ from tests.support.loops import virtual_time
 from tests.support.selection import folder_marks
 
 pytest_itemcollected = folder_marks(pytest.mark.core)
-pytest_asyncio_loop_factories = virtual_time(except_in=("test_callers", "test_old_owner"))
+pytest_asyncio_loop_factories = virtual_time(except_in=("test_callers", "test_old_owner", "test_reminders_in_a_deploy"))
 
 
 @pytest.fixture(autouse=True)

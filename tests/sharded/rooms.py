@@ -1,5 +1,6 @@
 """A sharded actor with a stored state. Tests change it through the ``hooks`` of ``actors``."""
 
+import asyncio
 import inspect
 from datetime import timedelta
 from itertools import count
@@ -8,6 +9,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from actorkit import ShardedActor, State, command, field, query
+from actorkit.queries.entities import find_entities
 from tests.sharded.actors import IDLE_S, hooks
 
 
@@ -40,6 +42,16 @@ class Room(ShardedActor[Guests], idle=timedelta(seconds=IDLE_S)):
         self.state.items.append(item)
 
     @command
+    async def add_later(self, name: str, item: int, after_s: float) -> None:
+        self.remind(name, self.add_unsaved(item), after=timedelta(seconds=after_s))
+        await self.save()
+
+    @command
+    async def cancel(self, name: str) -> None:
+        self.forget(name)
+        await self.save()
+
+    @command
     async def delete(self) -> None:
         await super().delete()
 
@@ -50,3 +62,12 @@ class Room(ShardedActor[Guests], idle=timedelta(seconds=IDLE_S)):
     @query
     def read(self) -> Guests:
         return self.state
+
+
+async def after_a_restart(room):
+    await asyncio.sleep(IDLE_S + 1)
+    return await room.read()
+
+
+async def stored_ids(system):
+    return [row.id for row in await find_entities(system.store, "Room.state", limit=100)]

@@ -218,10 +218,12 @@ async def test_an_outage_suspends_the_instances_of_nodes_that_keep_their_shards(
     assert life("p") == ["started", "add", "add"]
 
 
-async def test_an_idle_stop_waits_for_the_end_of_an_outage(start):
+@pytest.mark.parametrize("begins_s", [0, IDLE_S - 0.5])
+async def test_an_idle_stop_waits_for_the_end_of_an_outage(start, begins_s):
     keep_items_on_shelves()
     cluster = await start(nodes=1)
     await call(cluster, "node-1", "p", lambda probe: probe.add(1))
+    await asyncio.sleep(begins_s)
     cluster.begin("store_unreachable", "node-1")
     await asyncio.sleep(IDLE_S + 10)
     await cluster.heal()

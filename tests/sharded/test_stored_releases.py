@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from actorkit.errors import EventMismatch
+from actorkit.errors import EventMismatch, PendingCallMismatch
 from actorkit.testing import Release
 
 pytestmark = pytest.mark.thorough
@@ -33,7 +33,15 @@ def up(fields: dict) -> dict:
 def down(fields: dict) -> dict:
     return {"total": fields["value"]}
 """
+REMINDING = f"""from datetime import timedelta{FIRST}
+    @command
+    def later(self) -> None:
+        self.remind("again", self.add(), after=timedelta(seconds=60))
+"""
 PROGRAMS = {
+    "reminding": REMINDING,
+    "other_command": REMINDING.replace("add(", "bump("),
+    "other_method": REMINDING.replace("add(", "bump(").replace("@command", "@command(name='add')", 1),
     "first": FIRST,
     "added": FIRST.replace("= 0", "= 0\n    newer: int = added(default=0)").replace(
         "+= 1", "+= 1\n        self.state.newer += 1"
@@ -83,3 +91,14 @@ async def test_a_changed_state_without_a_version_does_not_start(simulated_cluste
     await add_to_all(cluster, releases["first"])
     with pytest.raises(EventMismatch, match=r"(?s)Meter\.state.*upcasts\(Meter"):
         await cluster.deploy(releases["renamed"], "node-1")
+
+
+async def test_a_command_with_pending_reminders_can_be_renamed_only_under_its_stored_name(simulated_cluster, releases):
+    cluster = await simulated_cluster(releases["reminding"], nodes=1)
+    await cluster.on("node-1", lambda system: system.get(releases["reminding"].Meter, "m").later())
+    with pytest.raises(PendingCallMismatch, match=r"@command\(name='add'\)"):
+        await cluster.deploy(releases["other_command"], "node-1")
+    await cluster.deploy(releases["other_method"], "node-1")
+    await asyncio.sleep(60)
+    total, _ = await cluster.on("node-1", lambda system: system.get(releases["other_method"].Meter, "m").bump())
+    assert total == 2

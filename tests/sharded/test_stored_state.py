@@ -25,18 +25,9 @@ from actorkit.sharded.settings import ShardedSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, forever, hooks
 from tests.sharded.clusters import NODES
-from tests.sharded.rooms import Guests, Room
+from tests.sharded.rooms import Guests, Room, after_a_restart, stored_ids
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
-
-
-async def after_a_restart(room):
-    await asyncio.sleep(IDLE_S + 1)
-    return await room.read()
-
-
-async def stored_ids(system):
-    return [row.id for row in await find_entities(system.store, "Room.state", limit=100)]
 
 
 async def test_the_state_is_loaded_before_the_start(system):

@@ -231,6 +231,19 @@ class Locker(ShardedActor[Parcels], idle=timedelta(days=1)):
         return self.state.names
 
     @command
+    async def expect(self, parcel: str, hours: int) -> None:
+        """A locker expects one parcel at a time. 0 hours cancels it."""
+        if hours:
+            self.remind("arrival", self.arrive(parcel), after=timedelta(hours=hours))
+        else:
+            self.forget("arrival")
+        await self.save()
+
+    @command
+    def arrive(self, parcel: str) -> None:
+        self.state.names.append(parcel)
+
+    @command
     async def empty(self) -> None:
         await self.delete()
 

@@ -156,6 +156,9 @@ async def only_future_calls_are_pending(model: Model, real: Deployment) -> None:
     for id, shopper in model.journal.shoppers.items():
         pending = [(call.kind, call.name) for call in await pending_calls(store, f"Shopper/{id}", limit=10)]
         assert pending == [("reminder", "bonus")] * (shopper.bonus is not None), id
+    for id in model.used_lockers:
+        names = [call.name for call in await pending_calls(store, f"Locker.state/{id}", limit=10)]
+        assert names == ["arrival"] * (id in model.journal.arrivals), id
     for name in model.journal.runs:
         assert [call for call in await pending_calls(store, name, limit=10) if call.due <= now] == []
     assert [message async for message in rejected_messages(store)] == []

@@ -180,6 +180,8 @@ class Journal:
     """The stamps on each card that exists."""
     lockers: dict[str, list[str]] = field(default_factory=dict)
     """The parcels in each locker that exists."""
+    arrivals: dict[str, tuple[int, str]] = field(default_factory=dict)
+    """The hour and the parcel of each locker's reminder."""
     cards_changed_h: dict[str, int] = field(default_factory=dict)
     runs: dict[str, Run] = field(default_factory=dict)
     bookings: dict[str, list[Run]] = field(default_factory=dict)
@@ -365,6 +367,13 @@ class Model:
         self.used_lockers.add(locker)
         self.journal.lockers.setdefault(locker, []).append(parcel)
         return self.journal.lockers[locker]
+
+    def expect_parcel(self, locker: str, hours: int) -> None:
+        self.used_lockers.add(locker)
+        self.journal.lockers.setdefault(locker, [])
+        self.journal.arrivals.pop(locker, None)
+        if hours:
+            self.journal.arrivals[locker] = self.now_h + hours, self.request
 
     def redeem(self, card: str, shopper: str) -> None:
         self.journal.cards_changed_h[card] = self.now_h
@@ -672,6 +681,10 @@ class Model:
 
     def settle(self) -> None:
         """Does everything that is due."""
+        for locker, (due_h, parcel) in list(self.journal.arrivals.items()):
+            if due_h <= self.now_h:
+                del self.journal.arrivals[locker]
+                self.put_parcel(locker, parcel)
         for id, shopper in self.journal.shoppers.items():
             if shopper.bonus is not None and shopper.bonus[0] <= self.now_h:
                 (_, cents, note, request), shopper.bonus = shopper.bonus, None

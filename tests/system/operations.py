@@ -359,6 +359,14 @@ async def put_parcel(model: Model, real: Deployment, locker: str) -> None:
 async def empty_locker(model: Model, real: Deployment, locker: str) -> None:
     await _until_answered(real, real.node.locker(locker).empty)
     del model.journal.lockers[locker]
+    model.journal.arrivals.pop(locker, None)
+
+
+@operation(locker=LOCKERS, hours=[5, 30, 60, 0], weight=4)
+async def expect_parcel(model: Model, real: Deployment, locker: str, hours: int) -> None:
+    """Sets or replaces the locker's reminder. 0 hours cancels it."""
+    await _until_answered(real, lambda: real.node.locker(locker).expect(model.request, hours))
+    model.expect_parcel(locker, hours)
 
 
 @operation(locker=LOCKERS, event=["move", "outage"], weight=2)
@@ -375,24 +383,30 @@ async def leave_parcel_unsaved(model: Model, real: Deployment, locker: str, even
     await put_parcel.function(model, real, locker)
 
 
-@operation(locker=LOCKERS, successor=["reads", "saves"], weight=2)
-async def freeze_amid_save(model: Model, real: Deployment, locker: str, successor: str) -> None:
+@operation(locker=LOCKERS, successor=["reads", "saves"], hours=[None, 5, 0], weight=2)
+async def freeze_amid_save(
+    model: Model, real: Deployment, locker: str, successor: str, hours: int | None = None
+) -> None:
     """A node freezes as it sends a save, which arrives after a successor has started. One process cannot freeze a node.
 
-    So the save is held back, the node is replaced, and another node delivers the save.
+    So the save is held back, the node is replaced, and another node delivers the save. With `hours`, the save
+    changes the reminder.
     """
-    frozen: asyncio.Future[tuple[Any, tuple[Any, ...]]] = asyncio.get_running_loop().create_future()
+    frozen: asyncio.Future[tuple[Any, str, tuple[Any, ...]]] = asyncio.get_running_loop().create_future()
 
     def hold_back(stored: Any, command: str, *args: Any) -> Awaitable[Any]:
-        assert command == "save"
-        frozen.set_result((stored._instance.actor.system, args))
+        assert command.startswith("save")
+        frozen.set_result((stored._instance.actor.system, command, args))
         return asyncio.Event().wait()
 
     await put_parcel.function(model, real, locker)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(StoredState, "_call", hold_back)
-        late = real.node.locker(locker).put.begin(f"{model.request}-late")
-        system, args = await frozen
+        if hours is None:
+            late = real.node.locker(locker).put.begin(f"{model.request}-late")
+        else:
+            late = real.node.locker(locker).expect.begin(f"{model.request}-late", hours)
+        system, command, args = await frozen
     await real.replace(system)
     with pytest.raises(OutcomeUnknown):
         await late
@@ -400,7 +414,7 @@ async def freeze_amid_save(model: Model, real: Deployment, locker: str, successo
         model.requests += 1
         await put_parcel.function(model, real, locker)
     await checks.lockers_have_every_saved_parcel(model, real)
-    assert await real.node.system.get(app.Locker.__state_actor__, locker).save(*args) is None
+    assert await getattr(real.node.system.get(app.Locker.__state_actor__, locker), command)(*args) is None
 
 
 @operation(order=unused("buy", ORDERS), shopper=SHOPPERS, weight=3)
@@ -1064,7 +1078,7 @@ def _work_to_crash(model: Model) -> list[Operation]:
     work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
     work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
     work += [book, pay_out, pay_out, give_up, try_again, fork_booking, fork_booking, fork_payout, rewind_payout]
-    work += [stamp, buy_stamp, redeem, visit_kiosk, put_parcel, empty_locker]
+    work += [stamp, buy_stamp, redeem, visit_kiosk, put_parcel, empty_locker, expect_parcel]
     return [each for each in work if each.is_possible(model)]
 
 

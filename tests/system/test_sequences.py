@@ -149,6 +149,14 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.toggle_second_node(), op.freeze_amid_save("locker-2", "saves"),
         op.crash_during(op.empty_locker("locker-1"), 1, "before"),
     ],
+    "a stored actor keeps its reminders through crashes, freezes, moves and a restore": [
+        op.crash_during(op.expect_parcel("locker-1", 5), 2, "after"), op.expect_parcel("locker-2", 5),
+        op.expect_parcel("locker-3", 5), op.toggle_second_node(), op.back_up(),
+        op.crash_during(op.expect_parcel("locker-2", 30), 1, "before"), op.expect_parcel("locker-3", 0),
+        op.freeze_amid_save("locker-1", "reads", 0), op.freeze_amid_save("locker-3", "saves", 5),
+        op.crash_during(op.pass_time(7), 1, "before"), op.expect_parcel("locker-1", 5), op.empty_locker("locker-1"),
+        op.toggle_second_node(), op.retention(), op.crash_during(op.pass_time(31), 1, "after"), op.restore(),
+    ],
     "a SQL step with another argument is held after a restore, and pays again only if it is told to": [
         op.back_up(), op.pay_out("payout-1", 10, ""), op.pay_out("payout-2", 10, ""),
         op.restore_and_pay_out("payout-1", 20), op.pay_out("payout-2", 30, ""), op.rewind_payout("payout-2", 20, ""),

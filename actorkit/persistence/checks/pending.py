@@ -12,7 +12,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Row, Store
 from actorkit.journal.records import POSTED
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.messages import BUILT_IN_COMMANDS
+from actorkit.persistence.messages import ACTOR_COMMAND, BUILT_IN_COMMANDS
 from actorkit.persistence.records import StoredCall, StoredReminder, call_checksum, decode_stored_reminder
 from actorkit.serialization.encoding import UNDECODABLE
 
@@ -55,7 +55,7 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
             continue
         problem = _problem(entity_type, call)
         if problem is not None:
-            command = entity_type.name, call.handler
+            command = entity_type.name, call.handler.removeprefix(ACTOR_COMMAND)
             counts[command] += 1
             first.setdefault(command, (call.target, *problem))
     if counts:
@@ -90,12 +90,14 @@ def _is_damaged(call: StoredReminder) -> bool:
 def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | None:
     """Return why a stored call cannot be delivered, and the remedy. Return ``None`` if it can be delivered."""
     handler = entity_type.by_stored_name.get(call.handler) or BUILT_IN_COMMANDS.get(call.handler)
+    handler = handler or entity_type.actor_commands.get(call.handler)
+    name = call.handler.removeprefix(ACTOR_COMMAND)
     if handler is None or not handler.kind.is_sendable:
-        return "no command has this name", _NO_COMMAND.format(name=call.handler)
+        return "no command has this name", _NO_COMMAND.format(name=name)
     try:
         handler.signature.decode_sent(call.arguments, call.digest)
     except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
-        return f"the stored arguments do not match {error}", _OTHER_PARAMETERS.format(name=call.handler)
+        return f"the stored arguments do not match {error}", _OTHER_PARAMETERS.format(name=name)
     return None
 
 

@@ -1,0 +1,259 @@
+"""The durable reminders of a stored actor."""
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from operator import methodcaller
+from random import Random
+
+import pytest
+
+import actorkit
+from actorkit import ActorSystem, CallError, Rejected, ShardedActor, SystemSettings, command
+from actorkit.errors import ActorFailed
+from actorkit.journal.memory import MemoryJournal
+from actorkit.queries.messages import pending_calls, rejected_messages
+from actorkit.sharding.settings import ShardingSettings
+from tests.persistence.kit import LoopClock, outcome
+from tests.sharded.actors import IDLE_S, hooks
+from tests.sharded.clusters import NODES
+from tests.sharded.rooms import Guests, Room, stored_ids
+from tests.support.tiers import slow_after
+
+SOON = timedelta(seconds=1)
+
+
+async def items_after(seconds, room):
+    await asyncio.sleep(seconds)
+    return (await room.read()).items
+
+
+async def pending(system):
+    return [each.name for each in await pending_calls(system.store, "Room.state/r", limit=10)]
+
+
+def remind_of_hook(actor):
+    actor.remind("a", actor.do("ring"), after=SOON)
+
+
+async def run_as_reminder(system, hook):
+    hooks.update(set=remind_of_hook, ring=hook)
+    await system.get(Room, "r").do("set")
+    return system.get(Room, "r")
+
+
+async def test_a_reminder_outlasts_its_node_and_starts_the_actor():
+    """The cancelled one is https://github.com/dapr/dapr/issues/2705."""
+    journal = MemoryJournal()
+    clock = LoopClock()
+    async with ActorSystem(journal, clock=clock) as system:
+        room = system.get(Room, "r")
+        await room.add_later("replaced", 1, 10)
+        await room.add_later("replaced", 2, 20)
+        await room.add_later("cancelled", 3, 10)
+        await room.cancel("cancelled")
+    async with ActorSystem(journal, clock=clock) as system:
+        await asyncio.sleep(15)
+        assert await pending(system) == ["replaced"]
+        await asyncio.sleep(6)
+        assert await pending(system) == []
+        assert await system.get(Room, "r").add(4) == [2, 4]
+
+
+@pytest.mark.parametrize("saves", [False, True])
+async def test_a_reminder_sets_itself_again_and_cancels_itself(system, saves):
+    """https://github.com/dapr/dapr/issues/1867, https://github.com/dapr/dapr/issues/6666"""
+
+    async def tick(actor):
+        actor.state.items.append(1)
+        remind_of_hook(actor)
+        if len(actor.state.items) == 3:
+            actor.forget("a")
+        if saves:
+            await actor.save()
+
+    room = await run_as_reminder(system, tick)
+    assert await items_after(3.5, room) == [1, 1, 1]
+    assert await pending(system) == []
+
+
+@pytest.mark.parametrize(
+    ("change", "items"),
+    [
+        (lambda actor: actor.forget("a"), []),
+        (lambda actor: super(Room, actor).delete(), []),
+        (lambda actor: actor.remind("a", actor.add(2), at=datetime(1970, 1, 1, tzinfo=UTC)), [2]),
+    ],
+)
+async def test_a_reminder_that_is_changed_while_it_waits_in_the_mailbox_does_not_run(system, change, items):
+    hooks.update(wait=lambda _: asyncio.sleep(2), change=change)
+    room = system.get(Room, "r")
+    await room.add_later("a", 1, 1)
+    await asyncio.gather(room.do.begin("wait"), room.do.begin("change"))
+    assert await items_after(5, room) == items
+    assert await pending(system) == []
+
+
+async def test_a_deletion_by_a_reminder_cancels_the_others_and_lasts(system):
+    hooks["stopped"] = lambda actor: actor.forget("b")
+    for _ in range(2):
+        await system.get(Room, "r").add_later("b", 1, 5)
+        await run_as_reminder(system, lambda actor: super(Room, actor).delete())
+        await asyncio.sleep(IDLE_S + 5)
+        assert await stored_ids(system) == []
+
+
+async def test_a_failed_handler_loses_only_its_own_changes_to_reminders(system):
+    def fail(actor):
+        actor.forget("a")
+        actor.remind("b", actor.add(2), after=SOON)
+        raise ValueError("broken")
+
+    hooks.update(set=lambda actor: actor.remind("a", actor.add(1), after=SOON), fail=fail)
+    room = system.get(Room, "r")
+    await asyncio.gather(room.do.begin("set"), outcome(room.do.begin("fail")))
+    assert await items_after(5, room) == [1]
+
+
+@pytest.mark.parametrize("hook", ["started", "stopped"])
+async def test_a_hook_sets_a_reminder(system, hook):
+    hooks[hook] = lambda actor: actor.remind("a", actor.add(1), after=SOON)
+    room = system.get(Room, "r")
+    await room.read()
+    await asyncio.sleep(IDLE_S + 0.5)
+    hooks.clear()
+    assert await items_after(3, room) == [1]
+
+
+async def test_a_superseded_instance_sets_none(system):
+    room = system.get(Room, "r")
+    await room.add(1)
+    await system.get(Room.__state_actor__, "r").load()
+    with pytest.raises(ActorFailed, match="a newer instance"):
+        await room.add_later("a", 2, 1)
+    assert await items_after(5, room) == [1]
+
+
+async def test_a_command_that_outlasts_the_deliverys_deadline_runs_once(system):
+    room = await run_as_reminder(system, lambda actor: actor.state.items.append(1) or asyncio.sleep(45))
+    assert await items_after(100, room) == [1]
+
+
+async def test_the_command_has_the_context_of_the_call_that_set_it(system):
+    found = []
+    with actorkit.context(user="ann"):
+        await run_as_reminder(system, lambda _: found.append(actorkit.current_context()))
+    await asyncio.sleep(2)
+    assert found == [{"user": "ann"}]
+
+
+@pytest.mark.parametrize(("error", "count"), [(Rejected("broken"), 1), (ValueError("broken"), 16)])
+async def test_a_command_that_keeps_failing_is_listed_and_can_be_retried(error, count):
+    tries = []
+
+    def fail(_):
+        tries.append(1)
+        raise error
+
+    settings = SystemSettings(sharding=ShardingSettings(redelivery_max_s=1))
+    async with ActorSystem(shards=1, clock=LoopClock(), settings=settings) as system:
+        room = await run_as_reminder(system, fail)
+        await asyncio.sleep(20)
+        assert len(tries) == count
+        (letter,) = [each async for each in rejected_messages(system.store)]
+        assert "broken" in letter.reason
+        hooks["ring"] = lambda actor: actor.state.items.append(1)
+        await system.store.retry_refused(letter.id)
+        assert await items_after(11, room) == [1]
+        assert await pending(system) == []
+
+
+@pytest.mark.thorough
+async def test_an_actor_that_cannot_start_does_not_use_up_the_tries(system):
+    await system.get(Room, "r").add_later("a", 1, IDLE_S + 1)
+    hooks["started"] = lambda _: 1 / 0
+    await asyncio.sleep(IDLE_S + 200)
+    (reminder,) = await pending_calls(system.store, "Room.state/r", limit=10)
+    assert reminder.failures == 4
+    hooks.clear()
+    assert await items_after(60, system.get(Room, "r")) == [1]
+
+
+@pytest.mark.filterwarnings("ignore:.* was never awaited")
+@pytest.mark.parametrize(
+    ("mistake", "named"),
+    [
+        (lambda actor: actor.remind("a", actor.add, after=SOON), "its own command"),
+        (lambda actor: actor.remind("a", actor.read(), after=SOON), "its own command"),
+        (lambda actor: actor.remind("a", actor.system.get(Room, "other").add(1), after=SOON), "its own command"),
+        (lambda actor: actor.remind("a", actor.add(1), after=5), "timedelta"),
+        (lambda actor: actor.remind("a", actor.do("x" * 400_000), after=SOON), "400,000"),
+    ],
+)
+async def test_a_mistake_fails_only_its_handler(system, mistake, named):
+    hooks["mistake"] = mistake
+    with pytest.raises(ActorFailed, match=named):
+        await system.get(Room, "r").do("mistake")
+    assert await system.get(Room, "r").add(1) == [1]
+
+
+class Memory:
+    @command
+    def remind(self) -> str:
+        return self.forget()
+
+    def forget(self):
+        return "mixin"
+
+
+class Assistant(ShardedActor[Guests], Memory):
+    def forget(self):
+        return f"own, {super().forget()}"
+
+
+async def test_a_class_keeps_its_own_remind_and_forget(system):
+    assert await system.get(Assistant, "a").remind() == "own, mixin"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", slow_after(0, range(24), long_after=1))
+async def test_under_faults_each_saved_reminder_runs_and_no_cancelled_one(simulated_cluster, seed):
+    async def succeeds(id, work):
+        end = await outcome(cluster.on("node-1", lambda system: work(system.get(Room, id))))
+        return not isinstance(end, CallError)
+
+    async def keep_setting(id):
+        expected = set()
+        cancelled = set()
+        for item in range(1, 25):
+            name = str(item)
+            began_s = loop.time()
+            await succeeds(id, methodcaller("add_later", name, -item, 20))
+            if random.random() < 0.3:
+                is_changed = await succeeds(id, methodcaller("cancel", name))
+            else:
+                is_changed = await succeeds(id, methodcaller("add_later", name, item, random.uniform(0, 5)))
+                if is_changed:
+                    expected.add(item)
+            if is_changed and loop.time() < began_s + 15:
+                cancelled.add(-item)
+            await asyncio.sleep(random.uniform(0, 1))
+        await asyncio.sleep(90)
+        items = (await cluster.on("node-1", lambda system: system.get(Room, id).read())).items
+        assert expected
+        assert expected <= set(items)
+        assert cancelled.isdisjoint(items)
+        assert len(items) == len(set(items))
+
+    random = Random(seed)
+    loop = asyncio.get_running_loop()
+    cluster = await simulated_cluster(Room, nodes=3)
+    cluster.allow_errors("sharded.failed")
+    cluster.allow_errors("sharded.saves_given_up")
+    await asyncio.sleep(3)
+    setters = asyncio.gather(*map(keep_setting, "abcdef"))
+    faults = ["crash", "partition", "pause", "suspend", "store_unreachable", "flapping_links", "leave", "write_errors"]
+    for fault in random.sample(faults, 4):
+        cluster.begin(fault, random.choice(NODES[1:]))
+        await asyncio.sleep(random.uniform(0.5, 7))
+        await cluster.heal()
+    await setters
