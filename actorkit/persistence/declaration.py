@@ -180,7 +180,8 @@ class EntityType:
         return self.method_schemas() | {name: schema_of(event) for name, event in self.codec.by_name.items()}
 
     def method_schemas(self) -> dict[str, Schema]:
-        methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published
+        handlers = self.by_stored_name | self.actor_commands
+        methods = {name: handler.signature for name, handler in handlers.items()} | self.published
         return {f".{name}": schema_of(each.as_record()) for name, each in methods.items() if each.depends_on_schema}
 
     @cached_property

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Coroutine
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, cast, get_args, get_origin
 
 from actorkit import logs, program
 from actorkit._util.clock import Clock
@@ -206,16 +206,16 @@ class ShardedActor(_Typed[S]):
 class _UnlessInherited:
     """A method that gives way to the member of a later base class. Mixins had these names before actorkit did."""
 
-    def __init__(self, method: Callable[..., None]) -> None:
+    def __init__(self, method: Any) -> None:
         self._method = method
 
     def __set_name__(self, base: Any, name: str) -> None:
         self._base = base
 
     def __get__(self, instance: Any, owner: Any) -> Any:
-        later: Any = super(self._base, owner)
+        later = cast("object", super(self._base, owner))
         if instance is not None:
-            later = super(self._base, instance)
+            later = cast("object", super(self._base, instance))
         return getattr(later, self._method.__name__, self._method.__get__(instance, owner))
 
 

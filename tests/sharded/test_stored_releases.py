@@ -38,7 +38,12 @@ REMINDING = f"""from datetime import timedelta{FIRST}
     def later(self) -> None:
         self.remind("again", self.add(), after=timedelta(seconds=60))
 """
+WITH_ENUM = "from enum import IntEnum\nSize = IntEnum('Size', 'S L')\n" + REMINDING.replace(
+    "add(self", "add(self, size: Size = Size.S"
+)
 PROGRAMS = {
+    "enum": WITH_ENUM,
+    "renumbered": WITH_ENUM.replace("S L", "L S"),
     "reminding": REMINDING,
     "other_command": REMINDING.replace("add(", "bump("),
     "other_method": REMINDING.replace("add(", "bump(").replace("@command", "@command(name='add')", 1),
@@ -102,3 +107,18 @@ async def test_a_command_with_pending_reminders_can_be_renamed_only_under_its_st
     await asyncio.sleep(60)
     total, _ = await cluster.on("node-1", lambda system: system.get(releases["other_method"].Meter, "m").bump())
     assert total == 2
+
+
+async def test_an_enum_of_a_command_can_be_renumbered_only_without_reminders(simulated_cluster, releases):
+    async def replace_with(name):
+        cluster.crash("node-1")
+        await asyncio.sleep(20)
+        await cluster.deploy(releases[name], "node-1")
+
+    cluster = await simulated_cluster(releases["enum"], nodes=1)
+    await add_to_all(cluster, releases["enum"])
+    await replace_with("renumbered")
+    await cluster.on("node-1", lambda system: system.get(releases["renumbered"].Meter, "m").later())
+    await asyncio.sleep(1)
+    with pytest.raises(EventMismatch, match="former meaning"):
+        await replace_with("enum")

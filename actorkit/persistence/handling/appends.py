@@ -51,7 +51,7 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
         tuple(decision.reminders.values()) if decision.reminders else (),
         decision.settles,
         channels,
-        schemas.of(type_name, events) if type_name in schemas.unstored else (),
+        schemas.of(type_name, events, bool(decision.reminders)) if type_name in schemas.unstored else (),
     )
     for attachment in decision.attachments:
         append = attachment.add_to(append)
