@@ -7,6 +7,7 @@ replaced on its way does not run, and one whose turn does not reach its end is d
 
 from __future__ import annotations
 
+import asyncio
 from inspect import isawaitable
 from typing import Any, Final
 
@@ -14,12 +15,36 @@ from actorkit.call_context import capture
 from actorkit.errors import CallError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Settlement
+from actorkit.journal.protocols import Settlement, Store
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.messages import ACTOR_COMMAND, RING_NAME, reject_damaged
 from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder, encode_stored_call
 from actorkit.serialization.signatures import Signature
 from actorkit.sharded.declaration import SHARDED_COMMAND, SHARDED_QUERY
+
+
+class Lookups:
+    """Looks up the reminders of one partition. Waiting turns share a read, so a burst takes only one connection."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._lock = asyncio.Lock()
+        self._unanswered: dict[asyncio.Future[bool], Settlement] = {}
+
+    async def has(self, reminder: Settlement) -> bool:
+        answer = asyncio.Future[bool]()
+        self._unanswered[answer] = reminder
+        try:
+            async with self._lock:
+                if not answer.done():
+                    asked = dict(self._unanswered)
+                    found = await parts_of(self._store).outbox.unacknowledged(list(asked.values()))
+                    for each, is_stored in zip(asked, found, strict=True):
+                        each.set_result(is_stored)
+                        self._unanswered.pop(each, None)
+            return answer.result()
+        finally:
+            self._unanswered.pop(answer, None)
 
 
 def stored_call(call: object, actor: PersistenceId, at_us: int) -> bytes:
@@ -52,11 +77,10 @@ async def ring(actor: Any, name: str, due_us: int, call: bytes) -> str:
         args = handler.signature.decode_sent(reminder.arguments, reminder.digest)
     except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
         return f"this version of the program has no command that matches the reminder: {error}"
-    outbox = parts_of(cell.services.store).outbox
     try:
         stored.ringing = name
         await stored.save_reminders()
-        (is_stored,) = await outbox.unacknowledged([Settlement(reminder.target, due_us, name)])
+        is_stored = await cell.shared.lookups_for(reminder.target).has(Settlement(reminder.target, due_us, name))
     except (CallError, JournalError) as error:
         return str(error)
     if not is_stored:

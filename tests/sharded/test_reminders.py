@@ -124,6 +124,21 @@ async def test_a_hook_sets_a_reminder(system, hook):
     assert await items_after(3, room) == [1]
 
 
+async def test_a_burst_shares_its_reads(system, monkeypatch):
+    async def read_slowly(reminders):
+        reads.append(len(reminders))
+        await asyncio.sleep(0.1)
+        return await read(reminders)
+
+    reads = []
+    read = system.store.unsettled
+    monkeypatch.setattr(system.store, "unsettled", read_slowly)
+    rooms = [system.get(Room, str(number)) for number in range(50)]
+    await asyncio.gather(*(room.add_later("a", 1, 1) for room in rooms))
+    assert await asyncio.gather(*(items_after(2, room) for room in rooms)) == 50 * [[1]]
+    assert 0 < len(reads) <= 3
+
+
 async def test_a_superseded_instance_sets_none(system):
     room = system.get(Room, "r")
     await room.add(1)
