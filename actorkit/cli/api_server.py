@@ -104,18 +104,12 @@ def maker_of(named: Callable[..., object], system: ActorSystem) -> Callable[[], 
     is_async = inspect.iscoroutinefunction(named) or inspect.iscoroutinefunction(type(named).__call__)
     if isinstance(named, web.Application) or (is_async and _takes(named, 3)):
         return lambda: named
-    if _takes(named, 1) and not _takes_own_option(named):
+    if _takes(named, 1):
         made = named(system)  # Outside the loop, because it may call ``asyncio.run``.
         return lambda: made
     if _takes(named, 0):
         return named
     return lambda: named
-
-
-def _takes_own_option(factory: Callable[..., object]) -> bool:
-    """Return whether the first parameter is plainly not for the system, as in ``create_app(settings=None)``."""
-    first, *_ = signature_of(factory).parameters.values()
-    return _takes(factory, 0) and (isinstance(first.default, int | str) or first.name.endswith(("settings", "config")))
 
 
 def _server_of(app: object, system: ActorSystem, options: HostOptions) -> Server:

@@ -99,7 +99,7 @@ async def track_errors(request, handler):
         raise
 
 
-def create_fastapi(settings=None):
+def create_fastapi(*, settings=None):
     from fastapi import FastAPI, Request
 
     assert settings is None

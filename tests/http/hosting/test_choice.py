@@ -85,7 +85,11 @@ def test_only_a_plain_function_of_the_system_runs_outside_the_loop():
     assert asyncio.run(make(maker_of(lambda actors=None: asyncio.run(load(actors)), "system"))) == "system"
     assert asyncio.run(make(maker_of(lambda: asyncio.get_running_loop().is_running(), "system")))
     assert asyncio.run(maker_of(load, "system")()) == "system"
-    assert maker_of(lambda debug=False: debug, "system")() is False
+
+
+def test_a_factory_gets_the_system_if_it_takes_a_positional_argument():
+    assert maker_of(lambda config=None: config, "system")() == "system"
+    assert maker_of(lambda *, debug=False: debug, "system")() is False
 
 
 @pytest.mark.parametrize(
