@@ -44,6 +44,7 @@ class _Visit:
     def __init__(self, request: web.Request, host: Host) -> None:
         self._request = request
         self._host = host
+        self.task = asyncio.current_task()
         self.max_bytes = host.body_max_bytes(request.client_max_size)
         """The limit of the body. For aiohttp, 0 is no limit."""
         self._size_timer: asyncio.TimerHandle | None = None
@@ -203,6 +204,8 @@ class AiohttpServer:
         visit = request.get(_VISIT)
         if visit is not None:  # aiohttp may answer before any middleware.
             visit.response = response
+            if visit.task is not None and EVENT_STREAM in response.headers.get("Content-Type", ""):
+                self._host.begin_stream(visit.task, request.transport)
 
     async def _close_websockets(self, _: web.Application) -> None:
         begun = [visit.response for visit in self._visits if visit.response is not None]

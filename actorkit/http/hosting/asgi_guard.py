@@ -56,7 +56,7 @@ class GuardedRequest:
         """A response of status 500 that is not sent yet. Starlette sends one first, and then raises the error."""
 
     async def serve(self, app: Application) -> None:
-        with self._host.request():
+        with self._host.request() as self._task:
             try:
                 await self._admit()
                 await self._call(app)
@@ -139,6 +139,11 @@ class GuardedRequest:
         return {"type": "http.disconnect"}
 
     async def _send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            headers = list(message.get("headers", ()))  # ASGI allows an iterator.
+            message = {**message, "headers": headers}
+            if any(name.lower() == b"content-type" and _EVENT_STREAM in value for name, value in headers):
+                self._host.begin_stream(self._task, self._transport)
         self._held.append(message)
         if not self._may_precede_error():
             await self._send_held()
@@ -148,7 +153,12 @@ class GuardedRequest:
         start, *parts = self._held
         if start.get("status") != 500 or len(parts) > 2:
             return False
-        return not parts or parts[0].get("body") == _STARLETTE_500 or is_expected(sys.exception())
+        error = sys.exception()
+        if not parts or is_expected(error):
+            return True
+        # ``BaseHTTPMiddleware`` streams the response from another task, whose error is not visible here.
+        may_have_error = isinstance(error, ANSWERED) or bool(parts[0].get("more_body"))
+        return may_have_error and parts[0].get("body") == _STARLETTE_500
 
     async def _send_held(self) -> None:
         while self._held:
@@ -159,6 +169,7 @@ class GuardedRequest:
             await self._server_send(message)
             if self._last_sent == "http.response.body" and not message.get("more_body"):
                 self._is_complete = True
+                self._host.end_stream(self._task)
 
     async def _answer(self, error: Exception) -> None:
         where = route_of(self._scope)

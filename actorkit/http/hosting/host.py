@@ -78,14 +78,15 @@ class Host(ServingNode):
         """The context variables with which each request begins."""
         self._files = FileBudget()
         self._requests: set[asyncio.Task[Any]] = set()
+        self._admitted_streams: set[asyncio.Task[Any]] = set()
         self._streams: dict[asyncio.Task[Any], asyncio.Transport | None] = {}
 
     def body_max_bytes(self, default: int = BODY_MAX_BYTES) -> int:
         return self._body_max_bytes or default
 
     @contextmanager
-    def request(self) -> Generator[None]:
-        """Make the present task a request. Each request has a task and a context of its own."""
+    def request(self) -> Generator[asyncio.Task[Any]]:
+        """Make the present task a request, and yield it. Each request has a task and a context of its own."""
         task = _this_task()
         for variable, value in self.context.items():
             variable.set(value)
@@ -96,22 +97,33 @@ class Host(ServingNode):
         current_block.set(block)
         self._requests.add(task)
         try:
-            yield
+            yield task
         finally:
             block.record = None
             self._requests.discard(task)
-            self._streams.pop(task, None)
+            self._admitted_streams.discard(task)
+            self.end_stream(task)
 
     async def admit(self, transport: asyncio.Transport | None, *, is_stream: bool) -> None:
         """Wait until the node has time for the request, or raise one of ``ANSWERED``."""
         await self.system.admit(transport=transport)
         if not is_stream:
             return
-        if not self._files.admits_stream(len(self._streams)):
+        if not self._files.admits_stream(len(self._admitted_streams)):
             # An idle connection would keep its file.
             headers = {"Retry-After": "1", "Connection": "close"}
             raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers=headers)
-        self._streams[_this_task()] = transport
+        self._admitted_streams.add(_this_task())
+        self.begin_stream(_this_task(), transport)
+
+    def begin_stream(self, request: asyncio.Task[Any], transport: asyncio.Transport | None) -> None:
+        """Note a request that may be endless. A client such as curl does not announce that, but the response does."""
+        if request in self._requests:
+            self._streams[request] = transport
+
+    def end_stream(self, request: asyncio.Task[Any]) -> None:
+        """Give the whole grace period to the background tasks of a complete response."""
+        self._streams.pop(request, None)
 
     def too_slow(self) -> Problem:
         detail = f"The whole body did not arrive within {self.body_timeout_s:g} s."

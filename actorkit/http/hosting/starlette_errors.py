@@ -13,6 +13,7 @@ from typing import Any, cast
 
 from starlette.applications import Starlette
 from starlette.requests import HTTPConnection
+from starlette.responses import PlainTextResponse
 from starlette.routing import Router
 
 from actorkit.http.asgi import Message, Receive, Send
@@ -26,6 +27,8 @@ def add_error_handlers(app: object) -> None:
         handlers: dict[Any, Any] = found.exception_handlers
         for kind in ANSWERED:
             handlers.setdefault(kind, _answer_route)
+        if 500 not in handlers:
+            handlers.setdefault(Exception, _answer_last)
 
 
 def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
@@ -52,3 +55,10 @@ async def _answer_route(connection: HTTPConnection, error: Exception) -> Applica
         await send_problem(problem_in_route(error, route_of(scope)), scope, send)
 
     return respond
+
+
+async def _answer_last(connection: HTTPConnection, error: Exception) -> Application:
+    """Send no 500 for a middleware's rejection. ``asgi_guard`` could not take back one that is compressed."""
+    if is_expected(error):
+        raise error
+    return PlainTextResponse("Internal Server Error", status_code=500)

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, closing
 import pytest
 from fastapi import BackgroundTasks, FastAPI, Request, WebSocket
 from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import PlainTextResponse
 
 from actorkit import Rejected
@@ -118,16 +119,28 @@ async def test_a_client_that_leaves_a_task_group_logs_no_error(system, shop, log
     assert [line for line in logs if line["log_level"] == "error"] == []
 
 
-async def test_an_own_500_does_not_wait_for_its_background_task(system, shop):
+async def test_a_mounted_middleware_rejects_behind_compression(system, shop):
+    inner = FastAPI()
+    inner.middleware("http")(lambda request, call_next: shop.add("tea", -1))
+    app = FastAPI()
+    app.mount("/", inner)
+    app.middleware("http")(lambda request, call_next: call_next(request))
+    app.add_middleware(GZipMiddleware)
+    async with served(app, system) as node, node.http.get("/") as response:
+        assert response.status == 409
+
+
+@pytest.mark.parametrize("text", ["sorry", "Internal Server Error"])
+async def test_an_own_500_does_not_wait_for_its_background_task(system, shop, text):
     app = FastAPI()
 
-    @app.get("/", status_code=500)
+    @app.get("/")
     async def fail(tasks: BackgroundTasks):
         tasks.add_task(shop.wait)
-        return "sorry"
+        return PlainTextResponse(text, 500)
 
     async with served(app, system) as node, node.http.get("/") as response:
-        assert await response.json() == "sorry"
+        assert await response.text() == text
         shop.may_answer.set()
 
 

@@ -52,9 +52,10 @@ async def test_a_stop_ends_sockets_and_api_streams_and_waits_for_requests(app, s
     assert events(logs) == []
 
 
-async def test_a_request_gets_the_grace_period_but_a_stream_does_not(app, system, shop, monkeypatch):
+@pytest.mark.parametrize("accept", ["text/event-stream", "*/*"])
+async def test_a_request_gets_the_grace_period_but_a_stream_does_not(app, system, shop, monkeypatch, accept):
     set_least_grace(monkeypatch, 0.05)
-    headers = {"Accept": "text/event-stream"}
+    headers = {"Accept": accept}
     async with served(app, system) as node, node.http.get("/stream?units=1", headers=headers) as stream:
         waiting = asyncio.ensure_future(node.http.post("/wait"))
         await until(lambda: shop.happened.count("waits") == 2)
