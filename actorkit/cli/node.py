@@ -9,7 +9,7 @@ import re
 import sys
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 import click
 import structlog
@@ -49,6 +49,9 @@ from actorkit.workers import Worker
 from actorkit.workflow.storage.entity import RunEntity
 
 _log = structlog.get_logger("actorkit.node")
+
+_DEFERRAL_MAX_S: Final = 30.0
+"""A longer start-up may be waiting for work that only this node can do, so the node then takes its shards."""
 
 
 @click.command(cls=MemberCommand)
@@ -313,11 +316,13 @@ async def _serve(
             _report_started(system, server, types)
         await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
-        if server is not None:
-            # The grace period runs beside the hand-off, so that the two do not add up.
-            server.grace_ends_s = system.loop.time() + leave_delay_s + grace_s
+        # The grace period runs beside the hand-off, so that the two do not add up.
+        grace_ends_s = system.loop.time() + leave_delay_s + grace_s
         await lifetime.stop_worker()  # First, so that this node can still store the results.
         await system.leave(after_s=leave_delay_s)
+        # Sharded actors that have not moved save after the requests, which must not use up their time.
+        if server is not None and not system.sharded.may_have_saves():
+            server.grace_ends_s = grace_ends_s
     _log.info("node.stopped", name=system.node.name)
 
 
@@ -328,7 +333,11 @@ async def _start_server(server: ApiServer, system: CommandSystem, *, unless: asy
     starting = asyncio.create_task(server.start())
     stopping = asyncio.create_task(unless.wait())
     stopping.add_done_callback(lambda _: starting.cancel())
-    await asyncio.wait([starting])
+    await asyncio.wait([starting], timeout=_DEFERRAL_MAX_S)
+    if not starting.done():
+        _log.warning("node.slow_start_up", waited_s=_DEFERRAL_MAX_S)
+        system.set_starting(False)
+        await asyncio.wait([starting])
     stopping.cancel()
     if starting.cancelled():
         return

@@ -8,15 +8,16 @@ from operator import attrgetter
 from typing import Any
 
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
 from actorkit.persistence.extension.fencing import FENCED_OFF, FenceChecks
-from actorkit.persistence.failures import unreadable_reply
+from actorkit.persistence.failures import Failure, unreadable_reply
 from actorkit.persistence.handling.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
+from actorkit.sharding.messages import NOT_ACCEPTED, RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
 from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.shard import Shard
 from actorkit.transactions.hop_handlers import HOPS
@@ -61,6 +62,7 @@ class Router:
         """The shards and tenures in each member's last heartbeat, by the member's address."""
         self._without_actors: set[str] = set()
         """The addresses of the members whose release has no sharded actors."""
+        self._has_ended_deferral = False
         self.sent = 0
         """The number of calls sent to other nodes, including resent ones."""
         remoting.register(RemoteReply, self._answered)
@@ -111,6 +113,8 @@ class Router:
 
     def _answered(self, peer: Peer, message: RemoteReply) -> None:
         self._stamps.observe(message.stamp)
+        if message.failure is not None:
+            self._retry_for_start_up(peer.address, message.number, message.failure)
         call = self._routing.answered(peer.address, message.number)
         if call is not None:
             if message.failure is not None and peer.version < Since.TRANSACTIONS and call.handler.name in HOPS:
@@ -119,6 +123,21 @@ class Router:
             else:
                 _end(call, message)
         if self._routing.effects:
+            self.carry_out()
+
+    def _retry_for_start_up(self, node: str, number: int, failure: Failure) -> None:
+        """Take shards early if the start-up calls what an older release lacks. Requeue the call if it may run here."""
+        if not failure.why.startswith(NOT_ACCEPTED.format(node)):
+            return
+        if self._cluster.defers_work:
+            self._cluster.set_starting(False)
+            self._has_ended_deferral = True
+        shard = self._routing.shard_in_flight(node, number)
+        # The owner may already run a later call that is in flight, which must not overtake this one.
+        if not self._has_ended_deferral or shard is None or shard.out > 1:
+            return
+        if shard.belongs_here or self._cluster.myself.status is Status.JOINING:
+            self._routing.returned(node, [number], ())
             self.carry_out()
 
     def _tick(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
+from string import ascii_letters
 
 import pytest
 
@@ -10,6 +11,8 @@ from actorkit.cli.api_server import ApiServer
 from actorkit.cli.node import _serve
 from actorkit.cli.serving import CommandSystem
 from actorkit.cluster.member import Status
+from actorkit.errors import ConfigurationError, Unavailable
+from actorkit.sharding.placement import place
 from tests.http.hosting.applications import Item, Shop, with_aiohttp
 from tests.support.waiting import until
 
@@ -26,7 +29,7 @@ def node(journal, monkeypatch):
     """Runs a node whose lifespan waits for its shop, and then calls an entity."""
 
     @asynccontextmanager
-    async def run(shop):
+    async def run(shop, name=None):
         @asynccontextmanager
         async def lifespan(app):
             await system.served()
@@ -39,7 +42,7 @@ def node(journal, monkeypatch):
 
         monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
         shop.lifespan = lifespan
-        system = CommandSystem(journal, shards=8, operations="", tasks=[consume])
+        system = CommandSystem(journal, shards=8, operations="", tasks=[consume], name=name)
         server = ApiServer(with_aiohttp(shop, system), system)
         server.bind("127.0.0.1:0")
         async with asyncio.TaskGroup() as tasks:
@@ -51,7 +54,10 @@ def node(journal, monkeypatch):
 
 
 async def test_a_starting_node_has_calls_and_views_but_no_shards_or_tasks(journal, node, shop):
-    async with ActorSystem(journal, shards=8, operations="") as old:
+    async def consume(system, fence):
+        await asyncio.Event().wait()
+
+    async with ActorSystem(journal, shards=8, operations="", tasks=[consume]) as old:
         await old.get(Item, "tea").add(5)
         async with node(shop) as new:
             await until(lambda: shop.happened)
@@ -66,7 +72,43 @@ async def test_a_starting_node_has_calls_and_views_but_no_shards_or_tasks(journa
             await until(lambda: new.ready is None)
             assert new.region.served_shards
             assert not new.region.leases.waits_for_shards
+            await old.stop()
             await until(lambda: "task" in shop.happened)
+
+
+async def test_a_start_up_may_wait_for_a_task_that_no_other_node_has(journal, node, shop):
+    async with ActorSystem(journal, shards=8, operations="") as old:
+        await old.served()
+        async with node(shop) as new:
+            await until(lambda: "task" in shop.happened)
+            assert new.clustering.cluster.myself.status is Status.JOINING
+
+
+async def test_a_start_up_may_wait_for_its_own_shards(journal, node, shop, monkeypatch):
+    monkeypatch.setattr("actorkit.cli.node._DEFERRAL_MAX_S", 0.01)
+    async with ActorSystem(journal, shards=8, operations="") as old:
+        await old.served()
+        async with node(shop) as new:
+            await until(lambda: "waits" in shop.happened and new.region.served_shards)
+
+
+@pytest.mark.parametrize("next_owner", ["new", "old"])
+async def test_a_call_that_the_old_release_lacks_goes_to_its_next_owner(journal, node, shop, monkeypatch, next_owner):
+    def unknown(type_name, handler):
+        raise ConfigurationError(f"{type_name} is unknown.")
+
+    async with ActorSystem(journal, shards=8, operations="", name="old") as old:
+        await old.served()
+        monkeypatch.setattr(old.region, "handler", unknown)
+        owners = place(8, ["old", "new"])
+        id = next(id for id in ascii_letters if owners[old.region.shard_of(f"hosted-item/{id}").number] == next_owner)
+        async with node(shop, name="new") as new:
+            await until(lambda: "waits" in shop.happened)
+            if next_owner == "new":
+                assert await new.get(Item, id).add(1) == 1
+            else:
+                with pytest.raises(Unavailable, match="is unknown"):
+                    await new.get(Item, id).add(1)
 
 
 async def test_a_starting_node_takes_over_when_the_only_other_one_leaves(journal, node, shop):
