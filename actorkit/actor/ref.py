@@ -8,6 +8,7 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from actorkit import logs
+from actorkit._util.coroutine_like import looks_async
 from actorkit._util.deprecation import RemovedAttribute
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
@@ -63,6 +64,7 @@ class ActorRef(Generic[M]):
         else:
             mailbox.bury(message, Reason.STOPPED)
 
+    @looks_async
     def send(self, message: M, *, deadline_s: float) -> Coroutine[Any, Any, None]:
         """Sends a message like `tell`, but waits for room in the mailbox. Waiting senders are served in order.
 

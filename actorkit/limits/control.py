@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, cast
 
+from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.limits.entity import LimitEntity
@@ -35,6 +36,7 @@ class LimitControl:
     def __init__(self, name: str) -> None:
         self._name = name
 
+    @looks_async
     def override(
         self,
         caller: Caller | None = None,
@@ -83,6 +85,7 @@ class LimitControl:
             caller, lambda limit: limit.override.options(idempotency_key=idempotency_key)(scope, rule, for_us, why)
         )
 
+    @looks_async
     def reset(
         self,
         caller: Caller | None = None,

@@ -6,6 +6,7 @@ from collections.abc import Coroutine
 from datetime import timedelta
 from typing import Any, Final, Generic, ParamSpec, Protocol
 
+from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ConfigurationError, InvalidId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
@@ -143,6 +144,7 @@ class Debounce(Generic[P]):
         self._quiet_us = _delay_us("quiet", quiet)
         self._at_most_us = None if at_most is None else _delay_us("at_most", at_most)
 
+    @looks_async
     def __call__(self, caller: Caller, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, str]:
         """Make the call that adds to a burst. Await it, or pass it to `self.send` in an entity.
 

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, 
 
 import msgspec
 
+from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, Handler
@@ -111,6 +112,7 @@ def _typed(function: object) -> Atomically:
 
 
 @_typed
+@looks_async
 def atomically(
     *calls: Of[Any], idempotency_key: str | None = None, deadline_s: float | None = None
 ) -> Of[tuple[Any, ...]]:

@@ -146,6 +146,8 @@ def _is_ours(value):
 def _function(function):
     returns = str(getattr(function, "__annotations__", {}).get("return"))
     is_awaited = inspect.iscoroutinefunction(function) or returns.startswith(("Coroutine[", "Awaitable["))
+    if returns.startswith("Of["):  # It has always returned a coroutine, but was recorded without ``looks_async``.
+        is_awaited = False
     return {"kind": "async function" if is_awaited else "function", "parameters": _parameters(function)}
 
 

@@ -35,6 +35,13 @@ async def test_a_command_runs_as_a_background_task(actor_system):
     assert await page.add(0) == 111
 
 
+async def test_a_transaction_runs_as_a_background_task(actor_system):
+    system = await actor_system()
+    page = system.get(Visits, "home")
+    await BackgroundTask(system.atomically, page.add(1), system.get(Visits, "all").add(1))()
+    assert await page.add(0) == 1
+
+
 async def test_a_background_task_starts_and_cancels_runs(actor_system):
     system = await actor_system()
     await BackgroundTask(system.get(visit_later, "cancelled").start)()
