@@ -320,9 +320,11 @@ class ActorSystem:
                 self._begin_incarnation()
                 shutdown = Shutdown()
                 opened.callback(self._end_event_streams)
+                runs_entities = not self._options.client and not self._read_only
+                if runs_entities:
+                    opened.enter_context(node_decimals.adopted(self.loop))
                 opened.push_async_callback(shutdown.run)
-                if not self._options.client and not self._read_only:
-                    node_decimals.adopt(self.loop)
+                if runs_entities:
                     await read_all_code(self._types_at_start())
                 self._schemas = await open_store(self.store, self._options, shutdown)
                 if not self._read_only:

@@ -9,22 +9,57 @@ from __future__ import annotations
 import threading
 import weakref
 from asyncio import AbstractEventLoop
-from collections.abc import Callable
-from decimal import Context, getcontext, setcontext
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from decimal import Context, DefaultContext, getcontext, setcontext
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
+from actorkit._util.lazy_logger import LazyLogger
+
 R = TypeVar("R")
+
+_log = LazyLogger("actorkit.node")
+_arithmetic = attrgetter("prec", "rounding")
+_HINT: Final = "Entities use the decimal context of the first node's start. To change it, set it on import."
 
 
 class _NodeDecimals(threading.local):
     context: Context | None = None
     """Hot paths call ``run`` only if ``getcontext()`` is another object. Tasks inherit the object, so that is rare."""
     _loop: weakref.ref[AbstractEventLoop] | None = None
+    _nodes = 0
+    _has_warned = False
 
-    def adopt(self, loop: AbstractEventLoop) -> None:
-        """Use the present context while ``loop`` runs. It is not copied, because a program may still configure it."""
-        self.context = getcontext()
-        self._loop = weakref.ref(loop)
+    @contextmanager
+    def adopted(self, loop: AbstractEventLoop) -> Generator[None]:
+        """Use the present context while ``loop`` runs. It is not copied, because a program may still configure it.
+
+        A further node on the loop shares the context of those that run, whose results must not change.
+        """
+        if not self._nodes or self._loop is None or self._loop() is not loop:
+            self.context = getcontext()
+            self._loop = weakref.ref(loop)
+            self._nodes = 0
+            self._has_warned = False
+        self._warn_if_ignored(getcontext(), loop)
+        adopted_for = self._loop
+        self._nodes += 1
+        try:
+            yield
+        finally:
+            if self._loop is adopted_for:
+                self._nodes -= 1
+
+    def _warn_if_ignored(self, other: Context, loop: AbstractEventLoop) -> None:
+        """Workflows and threads begin with the default context, so only another one is the program's choice."""
+        used = _arithmetic(self.context)
+        ignored = _arithmetic(other)
+        if ignored == used or self._has_warned or ignored == _arithmetic(DefaultContext):
+            return
+        self._has_warned = True
+        # Later, because the checks of a handler would blame it for the log's I/O.
+        loop.call_soon(lambda: _log.warning("node.decimal_context_ignored", used=used, ignored=ignored, hint=_HINT))
 
     def run(self, function: Callable[..., R], *args: Any) -> R:
         """Call a function in the node's context. Without a node, as in ``given``, the caller's context stays."""
@@ -34,6 +69,7 @@ class _NodeDecimals(threading.local):
         if self.context is None or loop is None or not loop.is_running():
             return function(*args)
         callers = getcontext()
+        self._warn_if_ignored(callers, loop)
         setcontext(self.context)
         try:
             return function(*args)

@@ -198,7 +198,9 @@ class Routing:
     def shard_in_flight(self, node: str, number: int) -> Shard | None:
         """Return the shard of an unanswered call."""
         sent = self._in_flight.get(node, {}).get(number)
-        return None if sent is None else sent.shard
+        if sent is None:
+            return None
+        return sent.shard
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
         """Stop tracking a call that was answered or could not be sent. Return it, or ``None`` if it is unknown."""

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from decimal import ROUND_DOWN, ROUND_HALF_UP, Decimal, getcontext, localcontext
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, Rejected, Run, State, applies, command, published, query, workflow
 from actorkit.testing import given
@@ -106,6 +107,28 @@ async def test_a_program_may_configure_its_context_after_the_start(actor_system)
     system = await actor_system(Bill)
     getcontext().rounding = ROUND_DOWN
     assert await system.get(Bill, "ann").charge() == "0.12"
+
+
+async def test_a_second_system_changes_no_result_of_the_first(actor_system):
+    first = await actor_system(Bill)
+    with localcontext(rounding=ROUND_DOWN):
+        second = await actor_system(Bill)
+        assert await first.get(Bill, "ann").charge() == "0.13"
+        await first.stop()
+        await second.stop()
+        third = await actor_system(Bill)
+    assert await third.get(Bill, "ann").charge() == "0.12"
+
+
+async def test_an_ignored_context_is_logged_once(actor_system):
+    system = await actor_system()
+    await system.get(charging, "c")()
+    with capture_logs() as logs, localcontext(rounding=ROUND_DOWN):
+        await system.get(Bill, "ann").charge()
+        await system.get(Bill, "ann").charge()
+    [line] = [line for line in logs if line["log_level"] == "warning"]
+    assert line["event"] == "node.decimal_context_ignored"
+    assert line["ignored"] == (28, ROUND_DOWN)
 
 
 async def test_a_simulated_node_gets_the_programs_context(simulated_cluster):

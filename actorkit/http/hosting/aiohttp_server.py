@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -109,6 +110,8 @@ class AiohttpServer:
         self._running = Tasks("actorkit.http", log_crash)
         self._startup_ended = asyncio.Event()
         self._must_stop = asyncio.Event()
+        # This creates the context, so that the entities share it with a start-up that sets the rounding.
+        decimal.getcontext()
 
         @web.middleware
         async def guard(

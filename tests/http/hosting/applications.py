@@ -178,6 +178,11 @@ def with_fastapi(shop, system, **options):
     return app
 
 
+def set_least_grace(monkeypatch, seconds):
+    for module in ("http.hosting.host", "cli.api_server"):
+        monkeypatch.setattr(f"actorkit.{module}.GRACE_MIN_S", seconds)
+
+
 class Served:
     def __init__(self, server, http):
         self.http = http

@@ -94,12 +94,12 @@ async def test_a_start_up_may_wait_for_its_own_shards(journal, node, shop, monke
 
 @pytest.mark.parametrize("next_owner", ["new", "old"])
 async def test_a_call_that_the_old_release_lacks_goes_to_its_next_owner(journal, node, shop, monkeypatch, next_owner):
-    def unknown(type_name, handler):
-        raise ConfigurationError(f"{type_name} is unknown.")
+    def unknown(signature, arguments, digest):
+        raise ConfigurationError(f"{signature.name} is unknown.")
 
     async with ActorSystem(journal, shards=8, operations="", name="old") as old:
         await old.served()
-        monkeypatch.setattr(old.region, "handler", unknown)
+        monkeypatch.setattr("actorkit.serialization.signatures.Signature.decode_sent", unknown)
         owners = place(8, ["old", "new"])
         id = next(id for id in ascii_letters if owners[old.region.shard_of(f"hosted-item/{id}").number] == next_owner)
         async with node(shop, name="new") as new:

@@ -11,8 +11,7 @@ from actorkit import ShardedActor, command
 from actorkit.cli.api_server import ApiServer
 from actorkit.cli.node import _serve
 from actorkit.cli.serving import CommandSystem
-from tests.http.hosting.applications import Item, with_aiohttp
-from tests.http.hosting.test_life_cycle import set_least_grace
+from tests.http.hosting.applications import Item, set_least_grace, with_aiohttp
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough

@@ -13,17 +13,12 @@ from aiohttp import web
 from actorkit.cli.api_server import ApiServer
 from actorkit.cli.node import _start_server
 from actorkit.http.hosting.host import Host
-from tests.http.hosting.applications import served, with_aiohttp, with_fastapi
+from tests.http.hosting.applications import served, set_least_grace, with_aiohttp, with_fastapi
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.thorough
 
 on_both = pytest.mark.parametrize("build", [with_aiohttp, with_fastapi])
-
-
-def set_least_grace(monkeypatch, seconds):
-    for module in ("http.hosting.host", "cli.api_server"):
-        monkeypatch.setattr(f"actorkit.{module}.GRACE_MIN_S", seconds)
 
 
 def events(logs):

@@ -5,12 +5,15 @@ import decimal
 import gzip
 import logging
 from contextlib import asynccontextmanager, closing
+from contextvars import Context
 
 import aiohttp
 import pytest
 from aiohttp import web
 
 from actorkit import ActorSystem
+from actorkit._util.decimals import node_decimals
+from actorkit.cli.api_server import ApiServer
 from actorkit.http.file_budget import FileBudget
 from actorkit.remoting.security import host_and_port
 from tests.http.hosting.applications import ERRORS, Item, served, with_aiohttp
@@ -230,6 +233,25 @@ async def test_a_request_cannot_change_the_precision_of_the_next(app, system, sh
             for _ in range(2):
                 async with node.http.post("/stock/add/tea/1") as response:
                     assert await response.json() == 11
+
+
+async def test_the_rounding_of_an_aiohttp_start_up_reaches_the_entities():
+    async def round_up(app):
+        decimal.getcontext().rounding = decimal.ROUND_UP
+
+    app = web.Application()
+    app.on_startup.append(round_up)
+    system = ActorSystem("memory://", shards=2, operations="")
+    program = Context()
+    server = program.run(ApiServer, app, system)
+    server.bind("127.0.0.1:0")
+    try:
+        await asyncio.create_task(system.start(), context=program.copy())
+        await asyncio.create_task(server.start(), context=program.copy())
+        assert node_decimals.run(decimal.getcontext).rounding == decimal.ROUND_UP
+    finally:
+        await server.stop()
+        await system.stop()
 
 
 async def test_a_connection_without_a_request_is_closed(app, system, monkeypatch):
