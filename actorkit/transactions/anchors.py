@@ -11,10 +11,10 @@ Two functions may have one name, as ``Charge.execute`` and ``Refund.execute`` do
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
-from inspect import ismethod, unwrap
-from types import UnionType
+from inspect import unwrap
+from types import MethodType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 import msgspec
@@ -112,9 +112,11 @@ def _claim(tx: Transaction, function: str) -> None:
 
 def _hidden_inputs(function: Callable[..., Any]) -> str:
     """Name the values beside its arguments in which two functions with one full name can differ, if there are any."""
-    if ismethod(function):
+    inner = unwrap(function, stop=lambda each: isinstance(each, MethodType | partial))
+    if isinstance(inner, MethodType):
         return "the object that the method is bound to"
-    inner = unwrap(function)
+    if isinstance(inner, partial):
+        return "the arguments of the partial"
     if getattr(inner, "__closure__", None):
         return f"the variables of the closure ({', '.join(inner.__code__.co_freevars)})"
     if "<locals>" in getattr(inner, "__qualname__", "") and (inner.__defaults__ or inner.__kwdefaults__):

@@ -186,6 +186,23 @@ async def test_values_that_a_key_cannot_cover_are_logged_once(actor_system, logs
     assert named == ["closure", "default", "bound"]
 
 
+def traced(function):
+    @wraps(function)
+    async def wrapper(tx):
+        await function(tx)
+
+    return wrapper
+
+
+async def charge(tx: Transaction, cents: int = 1) -> None: ...
+
+
+@pytest.mark.parametrize("function", [traced(Refund().bound), wraps(charge)(partial(charge, cents=2))])
+async def test_values_behind_a_wrapper_are_logged_too(actor_system, logs, function):
+    await keyed(await actor_system(Wallet), function)
+    assert len(warned(logs, "key_is_ambiguous")) == 1
+
+
 @pytest.mark.parametrize("slowness", [0, 0.05, 0.1])
 @pytest.mark.parametrize("think_s", [0.05, 0.7])
 async def test_a_starved_transaction_names_the_entity_wherever_its_time_ends(simulated_cluster, think_s, slowness):
