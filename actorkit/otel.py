@@ -26,6 +26,7 @@ from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.spans import tracing
+from actorkit.transactions.checks import RESULT
 from actorkit.transactions.records import ID_PREFIX
 
 try:
@@ -149,7 +150,11 @@ class _Tracer:
         span = self._start("transaction", SpanKind.INTERNAL, trace, attributes, is_late=is_late)
         if span.is_recording():
             span.set_attribute("actorkit.entities", list(dict.fromkeys(str(step.pid) for step in call.args)))
-            span.set_attribute("actorkit.calls", [f"{step.pid.type}.{step.handler.name}" for step in call.args])
+            names = [f"{step.pid.type}.{step.handler.name}" for step in call.args]
+            if names[-1].endswith(RESULT):
+                # An anchor's claim and result count as one.
+                names.pop()
+            span.set_attribute("actorkit.calls", names)
         return _TransactionSpan(span, _within(trace, span.get_span_context()))
 
     def actor(self, call: Call[Any]) -> _ActorSpan | None:

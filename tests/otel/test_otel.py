@@ -12,7 +12,7 @@ from opentelemetry import trace as otel
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
 from opentelemetry.trace import SpanKind, StatusCode
 
-from actorkit import ActorSystem, HandlerFailed, Rejected, Run, atomically, context, step, workflow
+from actorkit import ActorSystem, HandlerFailed, Rejected, Run, Transaction, atomically, context, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.otel import instrument, uninstrument
 from actorkit.persistence.records import decode_metadata
@@ -102,6 +102,15 @@ async def node(spans):
 async def stored_parents(system, till):
     records = await system.store.read_stream(f"OtelTill/{till}", after=0, limit=1000)
     return [decode_metadata(record.metadata).trace_parent for record in records]
+
+
+async def test_the_span_of_transact_names_its_result_once(spans, node):
+    async def pay(tx: Transaction) -> None:
+        tx.add(tx.get(OtelTill, "a").pay(1))
+
+    await node.transact(pay, idempotency_key="k", anchor=node.get(OtelTill, "a"))
+    transaction = await spans.one("transaction")
+    assert transaction.attributes["actorkit.calls"] == ("OtelTill.pay", "OtelTill.<result>")
 
 
 async def test_a_transaction_is_one_span_above_its_handlers_on_another_node(spans, tmp_path):
