@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from actorkit import CallError, ShardedActor, State, Unavailable, command
+from actorkit.errors import RecoveryFailed
 from actorkit.testing import SimulatedClusters
 from tests.transactions.bank import Wallet
 
@@ -27,6 +28,10 @@ class Lobby(ShardedActor[Visits], name="testing.Lobby"):
     @command
     async def deadlock(self) -> None:
         await self.system.get(Lobby, "l").visit()
+
+    @command
+    def misread(self) -> None:
+        raise RecoveryFailed("Wallet/a", "its state cannot be rebuilt")
 
     @command
     def give_up(self) -> None:
@@ -51,7 +56,9 @@ async def test_a_correct_program_passes(simulated_cluster, fault, rounds):
     await cluster.heal()
 
 
-@pytest.mark.parametrize(("handler", "has_fault"), [("divide", True), ("deadlock", True), ("give_up", False)])
+@pytest.mark.parametrize(
+    ("handler", "has_fault"), [("divide", True), ("deadlock", True), ("misread", True), ("give_up", False)]
+)
 def test_an_error_that_no_fault_explains_fails_the_test(handler, has_fault):
     clusters = SimulatedClusters(1)
 

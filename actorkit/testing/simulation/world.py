@@ -31,15 +31,7 @@ import structlog
 
 from actorkit import logs
 from actorkit._util.bare_loop import Reach
-from actorkit.errors import (
-    ActorFailed,
-    AppendUncertain,
-    JournalUnavailable,
-    OutcomeUnknown,
-    Overloaded,
-    RecoveryFailed,
-    Unavailable,
-)
+from actorkit.errors import ActorFailed, AppendUncertain, JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.faults import FaultPlan
 from actorkit.testing.simulation.guards import guarded
@@ -60,8 +52,8 @@ _BLOCKED_BY_PARTITION = re.compile(r"transaction\.promise_blocked .*why=Another 
 _AFTER_FAULTS = frozenset({"journal.standby_missing", "sharded.saves_given_up"})
 _OF_CALLERS = frozenset({"sharded.failed", "cluster.task_failed"})
 """The events of users' code that may let the error of a call pass, as a handler does with that of ``save()``."""
-_OUTAGES = (Unavailable, OutcomeUnknown, Overloaded, RecoveryFailed, ActorFailed, JournalUnavailable, AppendUncertain)
-"""Subclasses do not count. The cause of an ``ActorFailed`` has a log line of its own."""
+_OUTAGES = (Unavailable, OutcomeUnknown, Overloaded, ActorFailed, JournalUnavailable, AppendUncertain)
+"""Subclasses, such as ``RecoveryFailed``, do not count. The cause of an ``ActorFailed`` has a log line of its own."""
 
 
 class World(Machines):
