@@ -519,7 +519,8 @@ class Relay:
         pid = PersistenceId(keeper.type.removesuffix(".state"), keeper.id)
         handler = self._region.actors.handler(pid.type, RING_NAME)
         call: Call[Any] = Call(self._region, pid, handler, (due.name, number, data))
-        call.deadline_s = self._settings.delivery_deadline_s
+        # By default this is a handler's limit. An earlier retry would queue behind the command, and miss its outcome.
+        call.deadline_s = 2 * self._settings.delivery_deadline_s
         call.trace = Trace(reminder.correlation, reminder.causation, reminder.trace_parent, reminder.origin)
         self._calls[key] = call
         self._region.begin(call).add_done_callback(partial(self._rung, due, reminder.tries))

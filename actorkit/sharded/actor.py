@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Coroutine
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, cast, get_args, get_origin
@@ -204,7 +205,7 @@ class ShardedActor(_Typed[S]):
 
 
 class _UnlessInherited:
-    """A method that gives way to the member of a later base class. Mixins had these names before actorkit did."""
+    """A method that gives way to a later base class and to ``__getattr__``. Programs had these names first."""
 
     def __init__(self, method: Any) -> None:
         self._method = method
@@ -216,7 +217,12 @@ class _UnlessInherited:
         later = cast("object", super(self._base, owner))
         if instance is not None:
             later = cast("object", super(self._base, instance))
-        return getattr(later, self._method.__name__, self._method.__get__(instance, owner))
+        name = self._method.__name__
+        with suppress(AttributeError):
+            return getattr(later, name)
+        with suppress(AttributeError):
+            return cast("Any", instance).__getattr__(name)
+        return self._method.__get__(instance, owner)
 
 
 class _Stored(ShardedActor, Generic[S]):

@@ -54,6 +54,8 @@ def stored_call(call: object, actor: PersistenceId, at_us: int) -> bytes:
     if call.deadline_s is not None:
         raise ValueError(f"{call!r} takes no deadline, because a reminder is always delivered. Remove the option.")
     call.close()
+    if at_us >= 1 << 62:
+        raise ValueError(f"The reminder for {call!r} is too far in the future for the journal. Give an earlier time.")
     trace = capture.trace()
     what = f"{actor.type}.state/{actor.id}", ACTOR_COMMAND + call.handler.name, call.encoded_args
     causes = trace.correlation, trace.causation, trace.trace_parent
@@ -83,11 +85,13 @@ async def ring(actor: Any, name: str, due_us: int, call: bytes) -> str:
         is_stored = await cell.shared.lookups_for(reminder.target).has(Settlement(reminder.target, due_us, name))
     except (CallError, JournalError) as error:
         return str(error)
+    if is_stored and stored.ringing != name:
+        return "one of its tasks has just changed the reminder"
+    if name in stored.deferred:
+        stored.change_reminder(stored.deferred[name])
     if not is_stored:
         return ""
-    if stored.ringing != name:
-        return "one of its tasks has just changed the reminder"
-    stored.may_have_reminders = True
+    stored.exists = True
     cell.turn.name = handler.name
     result = handler.invoke(actor, *args)
     if isawaitable(result):

@@ -7,7 +7,9 @@ caller to tell. It stores a state that is merely too large, and otherwise the la
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
@@ -24,8 +26,9 @@ from actorkit.sharding.shard import Shard
 
 _log = get_logger("actorkit.sharded")
 _RETRY_S: Final = 0.25
-_UNCHECKED_MAX: Final = 16
-_UNCHECKED_MAX_S: Final = 0.1
+_UNCHECKED_MAX: Final = 32
+_NODE_UNCHECKED_MAX_BYTES: Final = 32 << 20
+_MARK_OVERHEAD_BYTES: Final = 100
 _SAVE_TIMER: Final = "actorkit.save"
 _LAST_SAVE_MAX_BYTES: Final = 2 * STATE_MAX_BYTES
 _REMINDERS_MAX_BYTES: Final = 400_000
@@ -58,6 +61,23 @@ class _Unawaited:
             self.report(self._what)
 
 
+class UncheckedMarks:
+    """Bounds the memory that the unchecked marks of a node's instances take, by checking the oldest."""
+
+    def __init__(self) -> None:
+        self._sizes: OrderedDict[StoredState, int] = OrderedDict()
+        self._total_bytes = 0
+
+    def add(self, state: StoredState, size_bytes: int) -> None:
+        self._sizes[state] = self._sizes.get(state, 0) + size_bytes
+        self._total_bytes += size_bytes
+        while self._total_bytes > _NODE_UNCHECKED_MAX_BYTES:
+            next(iter(self._sizes)).check_marks()
+
+    def remove(self, state: StoredState) -> None:
+        self._total_bytes -= self._sizes.pop(state, 0)
+
+
 class StoredState:
     """Loads and saves the attribute ``state`` of one instance."""
 
@@ -65,7 +85,7 @@ class StoredState:
         *("_instance", "_is_closed", "_is_new", "_keeper", "_lock", "_marked", "_newer_fields", "_saved", "_shard"),
         *("_tenure", "_ticket", "_type", "_has_commands", "_has_just_deleted", "_is_undone"),
         *("_savable", "_turn_name", "_max_bytes", "_reminders", "_reminded", "_written", "_deletions", "_must_remove"),
-        *("may_have_reminders", "ringing", "_unchecked"),
+        *("exists", "ringing", "_unchecked", "deferred"),
     )
 
     def __init__(self, keeper: type[Any], instance: Instance, shard: Shard) -> None:
@@ -94,7 +114,9 @@ class StoredState:
         self._written = 0
         self.ringing: str | None = None
         """The name of the reminder that is being delivered, until the actor replaces or cancels it."""
-        self.may_have_reminders = False
+        self.deferred: dict[str, Reminder] = {}
+        """The reminders that ``started`` has set again while their deliveries waited. Each delivery sets its own."""
+        self.exists = False
         self._deletions = 0
         self._must_remove = False
         """True after a deletion with an unknown outcome. The next write repeats it first."""
@@ -117,7 +139,7 @@ class StoredState:
             )
             self._newer_fields, is_whole = declared.compare(state, record)
             self._is_new = not is_whole
-            self.may_have_reminders = True
+            self.exists = True
         else:
             state = declared.new_state()
             self._is_new = True
@@ -151,6 +173,7 @@ class StoredState:
     def close(self) -> None:
         """Refuse all further writes, such as those of a task that the instance has left behind."""
         self._is_closed = True
+        self._drop_unchecked()
 
     # -------------------------------------------------------------------------------------------------------- changes
 
@@ -170,19 +193,22 @@ class StoredState:
             self._unchecked.append((encoded, self._reminded, self._turn_name))
             if len(encoded) > self._max_bytes:
                 self._warn(self._too_large(encoded), self._turn_name)
-            if len(self._unchecked) == 1:
-                self._instance.home.shared.loop.call_later(_UNCHECKED_MAX_S, self._check_marks)
-            elif len(self._unchecked) >= _UNCHECKED_MAX:
-                self._check_marks()
+            self._instance.home.shared.unchecked.add(self, len(encoded) + _MARK_OVERHEAD_BYTES)
+            if len(self._unchecked) >= _UNCHECKED_MAX:
+                self.check_marks()
         self._turn_name = turn_name
         self._has_just_deleted = False
 
     def _mark_savable(self, encoded: bytes) -> None:
         self._marked = self._savable = encoded, self._reminded
-        self._unchecked.clear()
+        self._drop_unchecked()
 
-    def _check_marks(self) -> None:
-        """Find the latest savable mark. Decoding costs three encodings, so a busy actor decodes only few marks."""
+    def _drop_unchecked(self) -> None:
+        self._unchecked.clear()
+        self._instance.home.shared.unchecked.remove(self)
+
+    def check_marks(self) -> None:
+        """Find the latest savable mark. Decoding costs three encodings, so this is put off while memory allows."""
         fault: tuple[object, str] | None = None
         for encoded, reminded, turn_name in reversed(self._unchecked):
             if not 0 < len(encoded) <= _LAST_SAVE_MAX_BYTES:
@@ -195,7 +221,7 @@ class StoredState:
             else:
                 self._savable = encoded, reminded
                 break
-        self._unchecked.clear()
+        self._drop_unchecked()
         if fault is not None:
             self._warn(*fault)
 
@@ -220,13 +246,12 @@ class StoredState:
 
     def undo(self) -> None:
         self._is_undone = True
-        try:
+        # A state that was already wrong at the mark stays, because `stopped` may repair it.
+        with suppress(Exception):
             self._return_to(*self._marked)
-        except Exception as error:  # noqa: BLE001 - as above
-            self._fall_back(error)
 
     def _fall_back(self, error: Exception) -> None:
-        self._check_marks()
+        self.check_marks()
         self._warn(error, self._turn_name)
         _log.error("sharded.changes_lost", actor=str(self._instance.home.pid), why=str(error))
         self._return_to(*self._savable)
@@ -255,12 +280,23 @@ class StoredState:
                 f"The unsaved reminders of {self._instance.home.pid} exceed {_REMINDERS_MAX_BYTES:,} bytes. Await "
                 "self.save() between them, or give their commands smaller arguments."
             )
+        if self._displaces_delivery(change):
+            self.deferred[change.name] = change
+            return
+        self.deferred.pop(change.name, None)
         if not self._reminders:
             self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
         self._reminded = end
         self._reminders[end] = change
         if change.name == self.ringing:
             self.ringing = None
+
+    def _displaces_delivery(self, change: Reminder) -> bool:
+        """A reminder that each start puts off would wake its actor again and again, and never run."""
+        home = self._instance.home
+        if home.turn is None or home.turn.kind is not TurnKind.STARTED or change.at_us <= home.services.clock.wall_us():
+            return False
+        return any(call.handler.name == RING_NAME and call.args[0] == change.name for call in home.waiting_calls())
 
     async def _save_unasked(self) -> None:
         try:
@@ -294,11 +330,13 @@ class StoredState:
     async def _save(self, unawaited: _Unawaited) -> None:
         unawaited.report = None
         turn = current_turn.get()
-        # A handler or a start may have chosen the defaults, and relies on its save to find a newer instance.
-        is_deliberate = (
-            turn is not None and not turn.has_ended and (turn.call is not None or turn.kind is TurnKind.STARTED)
-        )
-        await self._store(only_changes=not is_deliberate)
+        if turn is None or turn.has_ended:
+            # A task runs even without a lease, so it relies on its save to find a newer instance.
+            only_changes = not self.exists
+        else:
+            # A handler or a start may also have chosen the defaults.
+            only_changes = turn.call is None and turn.kind is not TurnKind.STARTED
+        await self._store(only_changes=only_changes)
 
     def _checked(self, encoded: bytes) -> tuple[bytes, Any]:
         """Return the state's payload and a copy of the state. Raises ``TypeError`` if it cannot be saved."""
@@ -338,7 +376,7 @@ class StoredState:
                 return
             reminders = [tuple(each) for end, each in self._reminders.items() if end <= reminded]
             # A cancellation alone must not make an id exist.
-            has_effect = any(call or self.may_have_reminders for _, _, call in reminders)
+            has_effect = any(call or self.exists for _, _, call in reminders)
             if not only_changes or has_effect or self._is_change(encoded):
                 await self._write_state(self._type.as_stored(checked, payload, self._newer_fields), reminders)
                 self._saved = encoded
@@ -352,7 +390,7 @@ class StoredState:
         else:
             await self._write("save", record.version, record.payload)
         self._is_new = False
-        self.may_have_reminders = True
+        self.exists = True
 
     async def _delete(self, unawaited: _Unawaited) -> None:
         unawaited.report = None
@@ -375,10 +413,11 @@ class StoredState:
         self._saved = self._encoded()
         self._mark_savable(self._saved)
         self._reminders = {}
+        self.deferred.clear()
         self._written = self._reminded
         self.ringing = None
         self._deletions += 1
-        self.may_have_reminders = False
+        self.exists = False
         self._is_new = True
         self._has_just_deleted = True
         self._has_commands = False

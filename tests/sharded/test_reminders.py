@@ -124,6 +124,35 @@ async def test_a_hook_sets_a_reminder(system, hook):
     assert await items_after(3, room) == [1]
 
 
+@pytest.mark.parametrize("saves", [False, True])
+async def test_a_start_does_not_displace_the_reminder_that_caused_it(system, saves):
+    """https://github.com/dotnet/orleans/issues/7956"""
+
+    async def started(actor):
+        actor.remind("a", actor.add(1), after=timedelta(seconds=IDLE_S + 2))
+        if saves:
+            await actor.save()
+
+    hooks["started"] = started
+    room = system.get(Room, "r")
+    await room.read()
+    assert await items_after(2 * IDLE_S + 5, room) == [1, 1]
+    assert await pending(system) == ["a"]
+
+
+async def test_a_start_that_repeats_a_due_time_causes_no_second_run(system):
+    def started(actor):
+        if not times:
+            times.append(datetime.fromtimestamp(actor.clock.wall_us() / 1e6 + IDLE_S + 2, UTC))
+        actor.remind("a", actor.add(1), at=times[0])
+
+    times = []
+    hooks["started"] = started
+    room = system.get(Room, "r")
+    await room.read()
+    assert await items_after(IDLE_S + 4, room) == [1]
+
+
 async def test_a_burst_shares_its_reads(system, monkeypatch):
     async def read_slowly(reminders):
         reads.append(len(reminders))
@@ -148,9 +177,21 @@ async def test_a_superseded_instance_sets_none(system):
     assert await items_after(5, room) == [1]
 
 
-async def test_a_command_that_outlasts_the_deliverys_deadline_runs_once(system):
-    room = await run_as_reminder(system, lambda actor: actor.state.items.append(1) or asyncio.sleep(45))
-    assert await items_after(100, room) == [1]
+async def test_a_command_that_outlasts_the_deliverys_deadline_runs_once():
+    settings = SystemSettings(sharding=ShardingSettings(delivery_deadline_s=15))
+    async with ActorSystem(shards=1, clock=LoopClock(), settings=settings) as system:
+        room = await run_as_reminder(system, lambda actor: actor.state.items.append(1) or asyncio.sleep(45))
+        assert await items_after(100, room) == [1]
+
+
+async def test_a_slow_commands_rejection_ends_its_reminder(system):
+    async def reject(_):
+        await asyncio.sleep(45)
+        raise Rejected("no")
+
+    await run_as_reminder(system, reject)
+    await asyncio.sleep(47)
+    assert await pending(system) == []
 
 
 async def test_the_command_has_the_context_of_the_call_that_set_it(system):
@@ -201,6 +242,7 @@ async def test_an_actor_that_cannot_start_does_not_use_up_the_tries(system):
         (lambda actor: actor.remind("a", actor.read(), after=SOON), "its own command"),
         (lambda actor: actor.remind("a", actor.system.get(Room, "other").add(1), after=SOON), "its own command"),
         (lambda actor: actor.remind("a", actor.add(1), after=5), "timedelta"),
+        (lambda actor: actor.remind("a", actor.add(1), after=timedelta(days=150_000_000)), "too far"),
         (lambda actor: actor.remind("a", actor.do("x" * 400_000), after=SOON), "400,000"),
     ],
 )
@@ -225,8 +267,18 @@ class Assistant(ShardedActor[Guests], Memory):
         return f"own, {super().forget()}"
 
 
+class Proxy(ShardedActor[Guests]):
+    def __getattr__(self, name):
+        return getattr(Memory(), name)
+
+    @command
+    def clear(self) -> str:
+        return self.forget()
+
+
 async def test_a_class_keeps_its_own_remind_and_forget(system):
     assert await system.get(Assistant, "a").remind() == "own, mixin"
+    assert await system.get(Proxy, "a").clear() == "mixin"
 
 
 @pytest.mark.slow

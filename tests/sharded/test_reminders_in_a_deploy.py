@@ -29,6 +29,9 @@ async def test_reminders_wait_for_the_upgrade_and_none_is_lost(tmp_path):
     async def each_has_run_or_failed():
         return min([each.due for id in IDS for each in await pending(id)]) > mixed_since
 
+    async def has_none_pending(id):
+        return not await pending(id)
+
     async def has_items(id, items):
         return sorted((await system.get(Room, id).read()).items) == items
 
@@ -47,7 +50,11 @@ async def test_reminders_wait_for_the_upgrade_and_none_is_lost(tmp_path):
         hooks["ring"] = lambda _: 1 / 0
         hooks["set"] = lambda actor: actor.remind("a", actor.do("ring"), after=timedelta(0))
         for id in IDS:
-            await system.get(Room, id).do("set")
+            room = system.get(Room, id)
+            await room.add_later("a", -1, 3600)
+            await room.add_later("cancelled", -2, 3600)
+            await room.do("set")
+            await room.cancel("cancelled")
         async with old(released, PROGRAM, url) as node:
             assert node.ready, node.said
             output = asyncio.create_task(node.stdout.read())
@@ -59,7 +66,9 @@ async def test_reminders_wait_for_the_upgrade_and_none_is_lost(tmp_path):
             refused = next(id for id in ours if system.owner_of(Room.__state_actor__, id) != system.node)
             with pytest.raises(ActorFailed, match="save_with_reminders"):
                 await system.get(Room, refused).do("remind")
-            node.stdin.close()
+            node.kill()
             await output
+            await node.wait()
         for id in IDS:
+            await until(partial(has_none_pending, id), within_s=60)
             await until(partial(has_items, id, [1] + (id == refused) * [2]), within_s=60)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.errors import ActorFailed
+from actorkit.errors import ActorFailed, Unavailable
 from tests.sharded.actors import IDLE_S, hooks
 from tests.sharded.rooms import Room, after_a_restart, stored_ids
 
@@ -30,11 +30,15 @@ async def test_a_wrong_value_names_its_handler_and_costs_no_earlier_call(system,
 
 
 @pytest.mark.parametrize("value", [None, 600_000 * "x"], ids=["wrong", "large"])
-async def test_a_state_may_be_unsavable_between_saves(system, value):
-    hooks.update(spoil=set_title(value), stopped=set_title("repaired"))
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_state_may_be_unsavable_between_saves(system, value, fails):
+    hooks.update(spoil=set_title(value), stopped=set_title("repaired"), fail=lambda _: 1 / 0)
     room = system.get(Room, "r")
     await room.do("spoil")
     await room.add_unsaved(1)
+    if fails:
+        with pytest.raises(ActorFailed):
+            await room.do("fail")
     state = await after_a_restart(room)
     assert state.items == [1]
     assert state.title == "repaired"
@@ -63,6 +67,38 @@ async def test_a_timer_and_the_stop_hook_save_only_changes(system):
     commands = system.region.services.counters.commands
     await asyncio.sleep(IDLE_S)
     assert system.region.services.counters.commands == commands
+
+
+async def test_a_tasks_save_finds_a_newer_instance_even_without_a_change(system):
+    actors = []
+    hooks["started"] = actors.append
+    await system.get(Room, "r").add(1)
+    await system.get(Room.__state_actor__, "r").load()
+    with pytest.raises(Unavailable, match="a newer instance"):
+        await actors[0].save()
+
+
+async def test_a_tasks_save_does_not_bring_a_deleted_id_back(system):
+    actors = []
+    hooks["started"] = actors.append
+    await system.get(Room, "r").add(1)
+    await system.get(Room, "r").delete()
+    await actors[0].save()
+    assert await stored_ids(system) == []
+
+
+async def test_the_unchecked_states_of_a_node_are_bounded(system, monkeypatch):
+    monkeypatch.setattr("actorkit.sharded.stored_state._NODE_UNCHECKED_MAX_BYTES", 10_000)
+    hooks.update(spoil=set_title(None), grow=set_title(10_000 * "x"))
+    room = system.get(Room, "r")
+    await room.add_unsaved(1)
+    await room.do("spoil")
+    await room.add_unsaved(2)
+    await system.get(Room, "other").do("grow")
+    with capture_logs() as logs:
+        await system.get(Room, "other").read()
+    assert [line["after"] for line in logs] == ["do"]
+    assert (await after_a_restart(room)).items == [1]
 
 
 async def test_a_save_that_waits_behind_a_deletion_does_not_undo_it(system):
