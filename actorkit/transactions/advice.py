@@ -6,9 +6,9 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-import structlog
+from actorkit.logs import get_logger
 
-_log = structlog.get_logger("actorkit.transactions")
+_log = get_logger("actorkit.transactions")
 
 
 class Advice:
