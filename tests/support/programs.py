@@ -31,7 +31,7 @@ def required(program: str) -> str:
     path = shutil.which(program, path=os.pathsep.join(folders))
     if path is None:
         # pytest takes this for a skip. The module also runs where pytest is not installed.
-        raise SkipTest(f"{program} is not on the PATH. CONTRIBUTING.md says how to install it.")
+        raise SkipTest(f"{program} is not on the PATH. docs/contributing/tests.md says how to install it.")
     return path
 
 
