@@ -210,6 +210,24 @@ def test_a_batch_stalls_neither_the_loop_nor_ordinary_calls(batch):
 
 
 @pytest.mark.thorough
+@pytest.mark.compiled
+def test_a_costly_call_may_hold_an_active_entity():
+    async def on_node(system):
+        product = system.get(Product, "flooded")
+        await product.sell()
+        await system.atomically(product.reprice(), product.reprice(), system.get(Product, "other").sell())
+        await system.get(Product, "catalogue").flood("reprice")
+        await system.view(Product.changes).wait_for("flooded", version=COUNT + 4, deadline_s=20)
+        assert await product.count() == COUNT + 4
+
+    async def story(world):
+        (node,) = world.nodes
+        await world.spawn(node.process, on_node(node.system), name="calls")
+
+    run(story)
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize(("entities", "events", "replay_s"), [(100, 1, COST_S), (1, 400, 0.004), (10, 300, 0.0005)])
 def test_costly_replays_do_not_stall_the_loop(entities, events, replay_s):
     async def fill(system):
