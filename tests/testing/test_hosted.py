@@ -125,3 +125,25 @@ def test_a_body_has_a_limit():
     with TestClient(hosted(shop(), body_max_bytes=2)) as client:
         assert client.post("/", json=10).status_code == 200
         assert client.post("/", json=100).status_code == 413
+
+
+def test_the_search_for_applications_evaluates_no_lazy_proxy():
+    class Lazy:
+        __slots__ = ()
+
+        def __call__(self):
+            pass
+
+        def __getattr__(self, name):
+            raise RuntimeError("Working outside of a request.")
+
+    class Wrapper:
+        def __init__(self, inner):
+            self.user = Lazy()
+            self.inner = inner
+
+        async def __call__(self, scope, receive, send):
+            await self.inner(scope, receive, send)
+
+    with TestClient(hosted(Wrapper(shop()))) as client:
+        assert client.post("/", json=-1).status_code == 409

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Iterator
+from inspect import getattr_static
+from types import GetSetDescriptorType
 from typing import Any, cast
 
 from starlette.applications import Starlette
@@ -42,7 +44,11 @@ def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
     if issubclass(kind, Starlette | Router):
         held = part.routes
     else:
-        held = [*getattr(part, "__dict__", {}).values(), *gc.get_referents(part)]  # Referents include slots.
+        held = gc.get_referents(part)  # Referents include slots.
+        # A proxy's own ``__dict__`` or ``__getattr__`` may raise, or make up attributes without end.
+        attributes = getattr_static(part, "__dict__", None)
+        if isinstance(attributes, GetSetDescriptorType):
+            held.extend(attributes.__get__(part, kind).values())
     for each in filter(callable, held):
         yield from _applications(each, seen)
 
