@@ -129,16 +129,20 @@ class Router:
         """Take shards early if the start-up calls what an older release lacks. Requeue the call if it may run here."""
         if not failure.why.startswith(NOT_ACCEPTED.format(node)):
             return
+        shard = self._routing.shard_in_flight(node, number)
+        if shard is None or not self.end_deferral_for(shard):
+            return
+        # The owner may already run a later call that is in flight, which must not overtake this one.
+        if shard.out == 1:
+            self._routing.returned(node, [number], ())
+            self.carry_out()
+
+    def end_deferral_for(self, shard: Shard) -> bool:
+        """Take shards early, because this shard's owner cannot accept a call. Return whether it may then move here."""
         if self._cluster.defers_work:
             self._cluster.set_starting(False)
             self._has_ended_deferral = True
-        shard = self._routing.shard_in_flight(node, number)
-        # The owner may already run a later call that is in flight, which must not overtake this one.
-        if not self._has_ended_deferral or shard is None or shard.out > 1:
-            return
-        if shard.belongs_here or self._cluster.myself.status is Status.JOINING:
-            self._routing.returned(node, [number], ())
-            self.carry_out()
+        return self._has_ended_deferral and (shard.belongs_here or self._cluster.myself.status is Status.JOINING)
 
     def _tick(self) -> None:
         self._timer = None

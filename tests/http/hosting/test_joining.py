@@ -13,6 +13,7 @@ from actorkit.cli.serving import CommandSystem
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, Unavailable
 from actorkit.sharding.placement import place
+from actorkit.transactions.work import Work
 from tests.http.hosting.applications import Item, Shop, with_aiohttp
 from tests.support.waiting import until
 
@@ -109,6 +110,33 @@ async def test_a_call_that_the_old_release_lacks_goes_to_its_next_owner(journal,
             else:
                 with pytest.raises(Unavailable, match="is unknown"):
                     await new.get(Item, id).add(1)
+
+
+@pytest.mark.parametrize("next_owner", ["new", "old"])
+async def test_a_transaction_that_the_old_release_lacks_goes_to_its_next_owner(
+    journal, node, shop, monkeypatch, next_owner
+):
+    call_of = Work._call_of
+
+    def lacks_the_command(work, request):
+        if work._entity.services is old.region.services and work._entity.pid.id == id:
+            raise TypeError(f"{request.handler} is unknown.")
+        return call_of(work, request)
+
+    monkeypatch.setattr(Work, "_call_of", lacks_the_command)
+    async with ActorSystem(journal, shards=8, operations="", name="old") as old:
+        await old.served()
+        owners = place(8, ["old", "new"])
+        id = next(id for id in ascii_letters if owners[old.region.shard_of(f"hosted-item/{id}").number] == next_owner)
+        async with node(shop, name="new") as new:
+            await until(lambda: "waits" in shop.happened)
+            both = new.atomically(new.get(Item, "0").add(2), new.get(Item, id).add(1))
+            if next_owner == "new":
+                assert await both == (2, 1)
+            else:
+                with pytest.raises(Unavailable, match="is unknown"):
+                    await both
+                assert await new.get(Item, "0").add(3) == 3
 
 
 async def test_a_starting_node_takes_over_when_the_only_other_one_leaves(journal, node, shop):
