@@ -52,6 +52,8 @@ PROGRAMS = {
         "+= 1", "+= 1\n        self.state.newer += 1"
     ),
     "renamed": RENAMED,
+    "other_class": FIRST.replace("Meter", "Gauge"),
+    "kept_name": FIRST.replace("Meter", "Gauge").replace("[Count]", "[Count], name='Meter'"),
     "migrated": RENAMED.replace("[Count]", "[Count], version=2") + CASTERS,
 }
 
@@ -94,8 +96,18 @@ async def test_a_rollback_and_a_deploy_lose_nothing(simulated_cluster, releases,
 async def test_a_changed_state_without_a_version_does_not_start(simulated_cluster, releases):
     cluster = await simulated_cluster(releases["first"], nodes=1)
     await add_to_all(cluster, releases["first"])
-    with pytest.raises(EventMismatch, match=r"(?s)Meter\.state.*upcasts\(Meter"):
+    with pytest.raises(EventMismatch, match=r"(?s)Meter\.state.*Meter\(ShardedActor.*upcasts\(Meter"):
         await cluster.deploy(releases["renamed"], "node-1")
+
+
+async def test_the_advice_for_a_missing_class_keeps_its_states(simulated_cluster, releases):
+    cluster = await simulated_cluster(releases["first"], nodes=1)
+    await add_to_all(cluster, releases["first"])
+    with pytest.raises(EventMismatch, match=r"ShardedActor\[...\], name='Meter'\).*forget JOURNAL Meter\.state"):
+        await cluster.deploy(releases["other_class"], "node-1")
+    await cluster.deploy(releases["kept_name"], "node-1")
+    total, _ = await cluster.on("node-1", lambda system: system.get(releases["kept_name"].Gauge, "0").add())
+    assert total == 2
 
 
 async def test_a_command_with_pending_reminders_can_be_renamed_only_under_its_stored_name(simulated_cluster, releases):
