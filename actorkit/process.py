@@ -25,8 +25,8 @@ _CLEANUP_MAX_S: Final = 30.0
 
 _drained: Final = threading.Event()
 """Set once a node of this process has been drained, so that ``run`` can tell a drain from a plain SIGTERM."""
-_handled: Final[set[int]] = set()
-"""The signals that the loop of ``run`` handles at present."""
+_handled: Final[dict[int, object]] = {}
+"""The signals that the loop of ``run`` handles at present, each with the handler that the loop has installed."""
 _forking: Final = threading.local()
 
 
@@ -75,7 +75,7 @@ async def _until_signal(main: Coroutine[Any, Any, R]) -> R:
         # This fails on Windows and outside the main thread. Signals then behave as with ``asyncio.run``.
         with suppress(NotImplementedError, RuntimeError, ValueError):
             loop.add_signal_handler(number, on_signal, number)
-            _handled.add(number)
+            _handled[number] = signal.getsignal(number)
             task.add_done_callback(lambda _: _handled.clear())
     try:
         return await task
@@ -103,10 +103,12 @@ def _unblock_signals() -> None:
 def _reset_signals() -> None:
     """A forked child shares the loop's wake-up socket, through which its signals would stop the parent."""
     if _handled:
-        _handled.clear()
         signal.set_wakeup_fd(-1)
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        for number, default in (signal.SIGINT, signal.default_int_handler), (signal.SIGTERM, signal.SIG_DFL):
+            # A program may set a handler for its children, as when a pool's processes must ignore Ctrl-C.
+            if signal.getsignal(number) == _handled.get(number):
+                signal.signal(number, default)
+        _handled.clear()
     _unblock_signals()
 
 
