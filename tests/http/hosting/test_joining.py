@@ -139,6 +139,17 @@ async def test_a_transaction_that_the_old_release_lacks_goes_to_its_next_owner(
                 assert await new.get(Item, "0").add(3) == 3
 
 
+async def test_a_transaction_may_have_a_class_that_the_old_release_lacks(journal, node, shop, monkeypatch):
+    async with ActorSystem(journal, shards=8, operations="", name="old") as old:
+        await old.served()
+        monkeypatch.setattr(old.region.memory, "_type_of", lambda _: old.region.known("a-newer-class"))
+        owners = place(8, ["old", "new"])
+        ids = [id for id in ascii_letters if owners[old.region.shard_of(f"hosted-item/{id}").number] == "new"]
+        async with node(shop, name="new") as new:
+            await until(lambda: "waits" in shop.happened)
+            assert await new.atomically(new.get(Item, ids[0]).add(2), new.get(Item, ids[1]).add(1)) == (2, 1)
+
+
 async def test_a_starting_node_takes_over_when_the_only_other_one_leaves(journal, node, shop):
     async with ActorSystem(journal, shards=8, operations="") as old:
         await old.served()
