@@ -1,8 +1,12 @@
 """Reminders beside a real node of release 0.6.0, which can neither store nor run them."""
 
 import asyncio
+import os
+import subprocess
+import sys
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -72,3 +76,45 @@ async def test_reminders_wait_for_the_upgrade_and_none_is_lost(tmp_path):
         for id in IDS:
             await until(partial(has_none_pending, id), within_s=60)
             await until(partial(has_items, id, [1] + (id == refused) * [2]), within_s=60)
+
+
+ROLLED_BACK = """
+import asyncio, sys
+from datetime import timedelta
+from actorkit import ActorSystem, State, StateActor, command
+from tests.sharded.rooms import Room
+
+class Count(State):
+    total: int = 0
+
+class Meter(StateActor[Count]):
+    @command
+    def add(self) -> int:
+        self.state.total += 1
+        if "newer" in sys.argv:
+            self.remind("reset", self.reset(), after=timedelta(days=1))
+        return self.state.total
+
+    if "newer" in sys.argv:
+        @command
+        def reset(self) -> None: ...
+
+async def main():
+    async with ActorSystem(sys.argv[1], entities=[Room, Meter], operations="") as system:
+        print("total", await system.get(Meter, "m").add())
+
+asyncio.run(main())
+"""
+
+
+def test_a_program_that_was_rolled_back_still_starts_after_the_upgrade(tmp_path):
+    def run(release, *arguments):
+        command = [sys.executable, "-P", "-c", ROLLED_BACK, f"sqlite:///{tmp_path}/journal.db", *arguments]
+        return subprocess.check_output(command, env=os.environ | {"PYTHONPATH": f"{release}:{root}"}, text=True)
+
+    root = Path(__file__).parents[2]
+    released = unpack_release("0.6.0", tmp_path / "0.6.0")
+    run(released)
+    run(released, "newer")
+    assert "total 3" in run(released)
+    assert "total 4" in run(root)
