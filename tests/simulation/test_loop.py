@@ -126,6 +126,30 @@ def test_closing_discards_the_tasks_that_cleanup_code_creates(loop: SimulatedLoo
         late.send(None)
 
 
+@pytest.mark.parametrize("reading_s", [0, 3600], ids=["at a yield", "in an await"])
+def test_closing_ends_async_generators(loop: SimulatedLoop, reading_s) -> None:
+    """Otherwise their cleanup runs, and fails, during a later test."""
+    ended = []
+
+    async def pages():
+        try:
+            await asyncio.sleep(reading_s)
+            yield 1
+        finally:
+            ended.append(True)
+            loop.call_soon(ended.clear)
+
+    async def read() -> None:
+        async for _ in pages():
+            await asyncio.sleep(3600)
+
+    task = loop.create_task(read())
+    loop.run_until_complete(asyncio.sleep(1))
+    assert not task.done()
+    loop.close()
+    assert ended == [True]
+
+
 def test_a_run_has_an_end() -> None:
     loop = SimulatedLoop(time_max_s=100)
 
