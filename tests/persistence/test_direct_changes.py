@@ -226,7 +226,7 @@ def test_one_caller_in_a_tight_loop_is_sampled_and_every_later_call_is_watched(w
         await asyncio.sleep(1)
         for _ in range(5_000):
             await store.left(0)
-        assert watches.call_count == pytest.approx(2_500, abs=5)
+        assert watches.call_count == pytest.approx(1_000, abs=5)
         await asyncio.sleep(1)
         watches.reset_mock()
         for _ in range(100):
