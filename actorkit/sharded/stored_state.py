@@ -336,7 +336,16 @@ class StoredState:
         else:
             # A handler or a start may also have chosen the defaults.
             only_changes = turn.call is None and turn.kind is not TurnKind.STARTED
+        is_last = turn is not None and turn.kind is TurnKind.LAST_SAVE
+        if only_changes and not is_last and self._has_unique_defaults():
+            only_changes = False
         await self._store(only_changes=only_changes)
+
+    def _has_unique_defaults(self) -> bool:
+        """Return whether the next instance would get other defaults. A query may have handed out a random token."""
+        if self.exists or self._deletions:
+            return False
+        return self._type.state_encoding.encode(self._type.new_state()) != self._saved
 
     def _checked(self, encoded: bytes) -> tuple[bytes, Any]:
         """Return the state's payload and a copy of the state. Raises ``TypeError`` if it cannot be saved."""

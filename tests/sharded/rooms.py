@@ -12,11 +12,13 @@ from actorkit import ShardedActor, State, command, field, query
 from actorkit.queries.entities import find_entities
 from tests.sharded.actors import IDLE_S, hooks
 
+tokens = count()
+
 
 class Guests(State):
     items: list[int] = field(default_factory=list)
     title: Annotated[str, Meta(max_length=300_000)] = ""
-    token: int = field(default_factory=count().__next__)
+    token: int = field(default_factory=lambda: next(tokens))
 
 
 class Room(ShardedActor[Guests], idle=timedelta(seconds=IDLE_S)):

@@ -1,6 +1,7 @@
 """What a save stores if the state is wrong, too large, unchanged or deleted."""
 
 import asyncio
+from itertools import repeat
 
 import pytest
 from structlog.testing import capture_logs
@@ -56,7 +57,8 @@ async def test_a_state_that_has_outgrown_the_limit_is_kept_and_grows_no_further(
     assert await room.add(3) == [1, 3]
 
 
-async def test_a_timer_and_the_stop_hook_save_only_changes(system):
+async def test_a_timer_and_the_stop_hook_save_only_changes(system, monkeypatch):
+    monkeypatch.setattr("tests.sharded.rooms.tokens", repeat(0))
     hooks.update(started=lambda actor: actor.timers.every("save", 1, actor.save), stopped=lambda actor: actor.save())
     await system.get(Room, "queried").read()
     await system.get(Room, "deleted").add(1)
@@ -76,6 +78,17 @@ async def test_a_tasks_save_finds_a_newer_instance_even_without_a_change(system)
     await system.get(Room.__state_actor__, "r").load()
     with pytest.raises(Unavailable, match="a newer instance"):
         await actors[0].save()
+
+
+@pytest.mark.parametrize(
+    ("name", "hook"),
+    [("started", lambda actor: actor.timers.every("save", 1, actor.save)), ("stopped", lambda actor: actor.save())],
+)
+async def test_a_save_keeps_a_generated_default_that_a_query_has_returned(system, name, hook):
+    hooks[name] = hook
+    room = system.get(Room, "r")
+    token = (await room.read()).token
+    assert (await after_a_restart(room)).token == token
 
 
 async def test_a_tasks_save_does_not_bring_a_deleted_id_back(system):
