@@ -140,7 +140,9 @@ def test_closing_ends_async_generators(loop: SimulatedLoop, reading_s) -> None:
             loop.call_soon(ended.clear)
 
     async def read() -> None:
-        async for _ in pages():
+        cycle = [pages()]
+        cycle.append(cycle)
+        async for _ in cycle[0]:
             await asyncio.sleep(3600)
 
     task = loop.create_task(read())
