@@ -70,6 +70,7 @@ class PoolWorld(World):
         """The workers that were cut off or frozen. Their attempts may overlap with later ones."""
         self.may_restart = False
         """True if a worker had a fault, so that attempts may start again."""
+        self._has_wrong_clocks = any(each.kind == "wall_jump" for each in self.plan.faults)
         self._tokens: Counter[int] = Counter()
         self.allow_errors(r"workflow\.held run=sp_run/(hold|rewind|kill)")
 
@@ -196,7 +197,9 @@ class PoolWorld(World):
         name, same = start.name, seen.of(start.name)
         at = f"{name} on {start.process.name} at {start.at_s:.3f} s"
         assert sum(each.process is start.process for each in start.beside) < SLOTS, f"slots: {at}"
-        if not self.may_restart and not name.startswith("rewind"):
+        # A timeout may stop a step just before its run moves to a node on which that timeout is not yet due.
+        may_regain_time = name.startswith("timeout") and not name.endswith("undo") and self._has_wrong_clocks
+        if not self.may_restart and not name.startswith("rewind") and not may_regain_time:
             assert [each.failures for each in same] == list(range(len(same))), f"once: {at}"
         if name.startswith("hopeless"):
             assert start.failures < ATTEMPTS, f"attempts: {at}"
