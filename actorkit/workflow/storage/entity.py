@@ -199,8 +199,10 @@ class RunEntity(
         self._check_not_ending(Phase.DONE, Phase.REFUSED)
         if state.pause is not None:
             return
-        require_steering(self)
+        is_stored = require_steering(self)
         self.emit(PauseRequested(storable(reason)))
+        if is_stored and (coordinator := self._coordinator()):
+            coordinator.pauses_in_flight += 1
         # Only the coordinator can leave the queue of a pool or a limit.
         if state.phase == Phase.PAUSED and state.is_queued:
             self.emit(Waits(state.waits, False))

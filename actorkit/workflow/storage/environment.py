@@ -56,6 +56,8 @@ class LiveRun(Protocol):
     """False while the run is being replayed, and once it is being saved as waiting, held or ended."""
     last_phase: str
     """``DONE`` or ``REFUSED`` once the workflow function and its compensations have ended. Empty until then."""
+    pauses_in_flight: int
+    """The entity counts each pause that it emits, and the coordinator each that is committed."""
 
     def receive_signal(self, signal: PendingSignal) -> None:
         """Queue a signal for the workflow function. The signal is not durable yet."""

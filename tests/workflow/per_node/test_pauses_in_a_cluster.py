@@ -5,7 +5,10 @@ import asyncio
 import pytest
 
 from actorkit import Retry, step
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.workflow.per_node import pauses
+from actorkit.workflow.runner.coordinator import RunCoordinator
 from tests.workflow.kit import effects, no_effects, on_first_node  # noqa: F401
 
 pytestmark = pytest.mark.thorough
@@ -49,6 +52,27 @@ async def test_a_node_that_has_missed_a_pause_starts_no_attempt(simulated_cluste
     await cluster.heal()
     await asyncio.sleep(5)
     assert effects == []
+
+
+@pytest.mark.verifies("P28")
+async def test_a_pause_whose_commit_was_in_doubt_holds_as_soon_as_it_returns(actor_system, monkeypatch):
+    async def slowly(coordinator, read=RunCoordinator.read_summary):
+        await asyncio.sleep(2)
+        return await read(coordinator)
+
+    journal = FaultyJournal(MemoryJournal())
+    run = (await actor_system(journal=journal)).get(knock.job, "k")
+    await run.start()
+    await asyncio.sleep(1)
+    monkeypatch.setattr(RunCoordinator, "read_summary", lambda each: asyncio.create_task(slowly(each)))
+    journal.faults.append(BatchFault.UNCERTAIN_STORED)
+    await run.pause()
+    effects.clear()
+    await asyncio.sleep(5)
+    assert effects == []
+    await run.resume()
+    await asyncio.sleep(5)
+    assert effects
 
 
 async def test_a_node_that_rejoins_reads_the_paused_workflows_before_it_executes_runs(simulated_cluster, monkeypatch):
