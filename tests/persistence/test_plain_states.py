@@ -38,17 +38,17 @@ def draw(tmp_path, monkeypatch):
     return lambda *names: drawn_module(names, tmp_path, monkeypatch)
 
 
-async def follow(nodes, module, steps, rng):
+async def follow(nodes, module, steps, rng, snapshot_every=2):
     """Take the steps, compare the live state with a replay after each, and return the journal."""
     journal = nodes.journal()
-    system = await nodes.start(journal, snapshot_every_events=2)
+    system = await nodes.start(journal, snapshot_every_events=snapshot_every)
     replay = module.Drawn()
     for number, step in enumerate(steps):
         holder = system.get(module.Holder, "a")
         n = rng.randrange(9)
         if step == "restart":
             await system.stop()
-            system = await nodes.start(ScriptedJournal(journal.inner), snapshot_every_events=2)
+            system = await nodes.start(ScriptedJournal(journal.inner), snapshot_every_events=snapshot_every)
         elif step == "reject":
             with pytest.raises(Rejected):
                 await holder.change(n, rejects=True)
@@ -109,7 +109,10 @@ async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, 
     names = rng.sample(list(PLAIN), 3) + rng.sample(list(NOT_PLAIN), rng.randrange(2))
     if number % 2:
         use_small_slices(monkeypatch)
-    await follow(nodes, draw(*names), rng.choices(STEPS, k=25), rng)
+    module = draw(*names)
+    # No snapshot keeps the order of a set. The node warns of that, and keeps snapshots until it sees a difference.
+    snapshot_every = 1_000 if module.Holder.entity_type.code.set_order and names[-1] in NOT_PLAIN else 2
+    await follow(nodes, module, rng.choices(STEPS, k=25), rng, snapshot_every)
 
 
 @pytest.mark.thorough
