@@ -68,7 +68,10 @@ async def test_a_refused_request_does_not_end_rollback_and_keeps_its_answer(serv
             assert (await service.post(call, body, key="k")).status == 409, body
 
 
-async def test_a_hold_in_a_batch_is_not_granted_if_room_appears_after_its_dry_run(service):
+@pytest.mark.parametrize(("is_locked", "status"), [(False, 503), (True, 200)])
+async def test_a_hold_in_a_batch_gets_room_after_its_dry_run_only_under_the_lock(service, is_locked, status):
+    if is_locked:
+        await service.node.system.store.use_feature("release_0_5")
     await service.pool(capacity=0)
     run = Batch.run
 
@@ -78,7 +81,7 @@ async def test_a_hold_in_a_batch_is_not_granted_if_room_appears_after_its_dry_ru
 
     with mock.patch.object(Batch, "run", restock_and_run):
         first = await service.post("reserve-each", {"reservations": [HOLD]}, key="k")
-    assert first.body["results"][0]["status"] == 503
+    assert first.body["results"][0]["status"] == status
     again = await service.post("reserve-each", {"reservations": [HOLD]}, key="k")
     assert again.body["results"][0]["status"] == 200
     assert "release_0_5" in await service.node.system.store.features()

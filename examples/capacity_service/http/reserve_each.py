@@ -126,8 +126,10 @@ class Batch:
                     hold = self._pool(item.pool_id).hold.options(deadline_s=deadline_s / 2)
                     calls[index] = hold(*item.arguments(), item.hold_s)
         results = await asyncio.gather(*calls.values(), return_exceptions=True)
+        would_succeed = any(isinstance(result, WouldSucceed) for result in results)
+        may_lock = would_succeed or await upgrade.finds_lock(until_s=end_s - deadline_s / 2)
         left_s = max(end_s - loop.time(), deadline_s / 2)
-        if any(isinstance(result, WouldSucceed) for result in results):
+        if may_lock:
             return await upgrade.lock_out_old_releases(left_s)
         self._dry_runs.update(calls)
         return left_s

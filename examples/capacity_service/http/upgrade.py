@@ -52,6 +52,14 @@ class Upgrade:
         """Whether the lock may be missing. It is set first while a node of 0.5 runs, which ignores a dry run."""
         return self._locked_in != self._system.store.generation and not has_nodes_before_0_6(self._system)
 
+    async def finds_lock(self, until_s: float) -> bool:
+        """Return whether another process has set the lock. Without an answer in time, assume that none has."""
+        try:
+            async with asyncio.timeout_at(until_s):
+                return _FEATURE in await self._system.store.features()
+        except (JournalError, TimeoutError):
+            return False
+
     async def write(self, last_pool_id: str, call: Callable[[float], Awaitable[T]], deadline_s: float) -> T:
         """Make a call that can store a newer event. ``call`` takes its deadline. See ``dry_run`` for the pool."""
         if self.needs_dry_run:
