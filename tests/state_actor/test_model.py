@@ -4,7 +4,7 @@ import asyncio
 import copy
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from actorkit import HandlerFailed, Rejected
@@ -129,6 +129,7 @@ async def compare(systems, steps):
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(STEPS, min_size=4, max_size=20))
+@example([("together", [("b", "add", 0)]), ("keyed transaction", 1), ("together", [("b", "add", 1)]), ("pause", None)])
 def test_a_state_actor_behaves_like_a_plain_value(steps):
     systems = ActorSystems()
     systems.run(compare(systems, steps))

@@ -109,7 +109,9 @@ class Commits:
                 stream, place = share.stream, Place(share.after, share.events)
                 may_be_removed = bool(thinned) and shard_of(stream, len(contents.status)) in thinned
                 if stream in commit.places:
-                    # The outcome of a ``StateActor`` outlasts its state.
+                    # The outcome of a ``StateActor`` outlasts its state, which gave the version.
+                    if may_be_removed and not share.events and not commit.places[stream].events:
+                        commit.places[stream] = place
                     if commit.places[stream].events or not share.events or not may_be_removed:
                         self._check_share(commit, stream, place)
                 elif stream in promised and self._versions.get(stream, 0) == share.after:
