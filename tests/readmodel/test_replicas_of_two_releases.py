@@ -151,7 +151,7 @@ def run(seed):
 
 
 @pytest.mark.verifies("P6")
-@pytest.mark.parametrize("seeds", [150, pytest.param(10_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [150, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
 def test_each_node_ends_with_exactly_the_living_values_of_its_own_views(seeds):
     for seed in range(seeds):
         run(seed)
