@@ -45,6 +45,11 @@ async def top_up(request: web.Request) -> web.Response:
     return http.answer({"debt": await call(asked.payee, http.to_cents(asked.amount))})
 
 
+async def settled_shards(request: web.Request) -> web.Response:
+    shards = request.app[http.SYSTEM].region.shards
+    return http.answer({"count": sum(shard.direct and shard.belongs_here for shard in shards)})
+
+
 def ids_in(partition: int, partitions: int, kind: str, prefix: str) -> Iterator[str]:
     """Yields the ids of this kind of entity that lie in one partition."""
     ids = (f"{prefix}-{number}" for number in count())

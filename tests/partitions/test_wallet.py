@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.partitions.cards import SHARDS, Card, top_up
+from tests.partitions.cards import SHARDS, Card, settled_shards, top_up
 from tests.partitions.customers import PARTITIONS, Customers
 from tests.partitions.servers import Servers, running_servers
 from tests.processes.freezing import freeze
@@ -43,8 +43,13 @@ class Service:
 
     async def add_node(self) -> None:
         name = next(self._names)
-        started = node(self.url, name, entities=[Card], routes=[web.post("/top-ups", top_up)])
+        routes = [web.post("/top-ups", top_up), web.get("/settled-shards", settled_shards)]
+        started = node(self.url, name, entities=[Card], routes=routes)
         self.nodes[name] = await self._stack.enter_async_context(started)
+
+    async def is_at_rest(self) -> bool:
+        counts = [(await each.get("/settled-shards")).body["count"] for each in self.nodes.values()]
+        return all(counts) and sum(counts) == SHARDS
 
     async def kill_node(self, *, without: int | None = None) -> None:
         process = self.nodes.pop(next(iter(self.nodes))).process
@@ -145,6 +150,8 @@ async def test_the_money_is_exact_after_every_fault_of_every_partition(sim_seed:
         ]
         faults += [service.kill_node, service.freeze_node, partial(service.kill_primary, 1, and_node=True)] * 2
         for fault in Random(sim_seed).sample(faults, len(faults)):
+            # A shard that is between two owners when home fails stays unavailable.
+            await until(service.is_at_rest, "no shard is moving")
             print(fault)
             await fault()
 
