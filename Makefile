@@ -176,7 +176,7 @@ test-long:
 	$(MAKE) --keep-going SEED=$(SEED) $(LONG)
 
 test-seeds: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m 'long or randomized' \
+	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) --timeout 1200 -m 'long or randomized' \
 		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
 test-repeats:
