@@ -14,4 +14,5 @@ _PROTOCOL_OF_0_5: Final = 5
 
 def has_nodes_before_0_6(system: ActorSystem) -> bool:
     """Return whether a node runs that lacks ``Pool.depart`` and ``Pool.arrive``, and ignores a dry run."""
-    return any(member.protocol <= _PROTOCOL_OF_0_5 for member in system.members if not member.client)
+    # A member without a readable record has no address and states no version. It runs none of our calls.
+    return any(each.protocol <= _PROTOCOL_OF_0_5 for each in system.members if each.address and not each.client)

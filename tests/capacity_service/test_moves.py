@@ -13,6 +13,7 @@ from actorkit import Unavailable, atomically
 from examples.capacity_service import changes, domain
 from examples.capacity_service.entity import Pool, PoolSettings
 from tests.capacity_service.service import Client, Reply, serving, settings
+from tests.support.waiting import until
 
 
 async def move(service: Client, id: str, pool_id: str, *, key: str | None = None, **members: Any) -> Reply:
@@ -94,6 +95,17 @@ async def test_the_successor_outlasts_the_memory_of_releases_until_the_id_is_use
     await service.reserve("p", reservation_id="a")
     assert (await service.release("p~a")).body["released"] == 1
     assert "moved_to" not in (await look_up(service, "p~a")).body
+
+
+@pytest.mark.thorough
+async def test_a_member_without_a_record_is_not_taken_for_an_old_release(service: Client) -> None:
+    await book(service)
+    second = (await move(service, "p~a", "q")).body["reservation_id"]  # This turns the journal's features on.
+    system = service.node.system
+    await system.store.announce("unknown#1", b"", joins=True)
+    await until(lambda: len(system.members) == 2)
+    third = (await move(service, second, "p")).body["reservation_id"]
+    assert (await look_up(service, second)).body["moved_to"] == third
 
 
 def test_a_pool_remembers_a_bounded_number_of_successors() -> None:
