@@ -75,3 +75,32 @@ def test_one_seed_gives_one_run_in_processes_with_other_hashes(sim_seed: int) ->
     # And in this process, which has run others before.
     last = digests[0].splitlines()[-1].split()
     assert CAPACITY.run(CAPACITY.trial(int(last[0]))).digest == last[1].decode()
+
+
+LEAVING = """
+import asyncio
+from actorkit import ShardedActor
+from actorkit.testing.simulation import NodeSettings, World
+
+async def story(world):
+    await asyncio.sleep(2)
+    world.nodes[0].leave()
+    await asyncio.sleep(2)
+
+def digest():
+    world = World(1, NodeSettings(), nodes=2)
+    world.run(story)
+    return world.digest
+
+before = digest()
+
+class Unused(ShardedActor): ...
+
+print(before, digest())
+"""
+
+
+@pytest.mark.slow
+def test_a_run_does_not_depend_on_the_sharded_actors_of_other_tests() -> None:
+    before, after = subprocess.check_output([sys.executable, "-c", LEAVING]).split()
+    assert before == after
