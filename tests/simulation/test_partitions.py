@@ -11,7 +11,7 @@ import pytest
 from actorkit import atomically
 from actorkit.errors import CallError, JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.testing.simulation import SimulatedStore, stream
+from actorkit.testing.simulation import NodeSettings, SimulatedStore, StoreSettings, World, stream
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.store import connect
 from tests.simulation import pool_swarm, steering
@@ -116,6 +116,20 @@ async def test_a_partition_that_cannot_exist_is_an_error(simulated_cluster) -> N
     cluster = await simulated_cluster(Account, partitions=2)
     with pytest.raises(ValueError, match="partition 2"):
         cluster.begin("store_crash", partition=2)
+
+
+def test_a_start_that_a_crash_has_cut_short_leaves_no_error() -> None:
+    async def story(world: World) -> None:
+        await asyncio.sleep(1)
+        node.crash("while it is up")
+        node.start()
+        await asyncio.sleep(0.0001)
+        node.crash("while it opens the journal")
+
+    world = World(1, NodeSettings(), nodes=1, store=StoreSettings(partitions=2))
+    [node] = world.nodes
+    world.run(story)
+    assert node.start_error is None
 
 
 async def test_a_promoted_standby_cannot_confirm_a_read_of_its_predecessor() -> None:
