@@ -364,7 +364,7 @@ class Bank:
                     continue
                 incarnation = f"{node.name}/{node.lives}"
                 self._counters[incarnation] = system.counters
-                self.seen += Seen.all_of(incarnation, system.view(Account.balance).items(), at_us=at_us)
+                self.seen += Seen.all_of(incarnation, system.view(Account.balance).partial().items(), at_us=at_us)
                 entities = system.region.memory.here.values()
                 self.readings += [
                     Reading(at_us, "entities", system.region.entities),
@@ -418,6 +418,8 @@ class Bank:
         for node in self.world.nodes:
             if node.system is None or node.system.ready is not None:
                 left.append(Violation("H", node.name, "it is not ready"))
+            elif why := node.system.view(Account.balance).incomplete:
+                left.append(Violation("H", node.name, why))
             else:
                 left += check_converged(node.name, node.system.view(Account.balance).items(), balances)
         return left

@@ -144,7 +144,7 @@ class _Run(Capacity):
                     continue
                 at_us = self._now_us()
                 life = f"{node.name}/{node.lives}"
-                self.seen += Seen.all_of(life, system.view(Pool.availability).items(), at_us=at_us)
+                self.seen += Seen.all_of(life, system.view(Pool.availability).partial().items(), at_us=at_us)
                 entities = system.region.memory.here.values()
                 self.readings += [
                     Reading(at_us, "appends queued", system.writer.queued),
@@ -172,6 +172,8 @@ class _Run(Capacity):
             if system is None or system.ready is not None:
                 why = "it is down" if system is None else system.ready
                 wrong.append(Violation("H", node.name, f"long after the last call it is not ready: {why}"))
+            elif why := system.view(Pool.availability).incomplete:
+                wrong.append(Violation("H", node.name, why))
             else:
                 wrong += check_converged(node.name, system.view(Pool.availability).items(), published)
         return wrong
