@@ -108,6 +108,28 @@ async def test_a_fault_of_one_server_stops_only_its_partition(simulated_cluster,
     cluster.check(AccountModel())
 
 
+async def test_a_fail_over_just_before_a_hand_off_leaves_no_shard_without_an_owner(simulated_cluster, monkeypatch):
+    cluster = await simulated_cluster(Account, nodes=2, shards=8, partitions=2)
+    cluster.crash("node-2")
+    await asyncio.sleep(40)
+    store = cluster.node("node-1").system.store
+    release = store.release
+
+    async def fail_over_first(epochs, *, owner):
+        if min(epochs) % 2:
+            cluster.world.stores[1].fail_over()
+        await release(epochs, owner=owner)
+
+    monkeypatch.setattr(store, "release", fail_over_first)
+    cluster.start("node-2")
+    while not cluster.world.stores[1].did["store_failover"]:
+        await asyncio.sleep(0.001)
+    monkeypatch.undo()
+    await asyncio.sleep(5)
+    served = [shard for node in cluster.world.nodes for shard in node.system.region.leases.tenures]
+    assert sorted(served) == list(range(8))
+
+
 async def test_a_partition_that_cannot_exist_is_an_error(simulated_cluster) -> None:
     with pytest.raises(ValueError, match="partitions"):
         await simulated_cluster(Account, partitions=0)
