@@ -1,7 +1,7 @@
 """Records are stored, and then their classes are edited. No stored value changes in silence."""
 
 import random
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Literal
@@ -199,6 +199,25 @@ class TestDeploys:
             await deploy(url, Spec("ccy"))
         with pytest.raises(EventMismatch):
             await deploy(url, Spec("currency"))
+
+    @pytest.mark.parametrize("is_old_journal", [False, True])
+    async def test_a_class_with_a_namesake_keeps_a_change_from_before_the_check(self, url, monkeypatch, is_old_journal):
+        before = entity_of([Spec("note")])
+        after = entity_of([Spec("channel")])
+
+        async def first_call(cls, call):
+            async with ActorSystem(url, shards=1) as system:
+                return await call(system.get(cls, "a"))
+
+        with before_the_check(monkeypatch) if is_old_journal else nullcontext():
+            await first_call(before, lambda invoice: invoice.put({"note": "paid"}))
+        if not is_old_journal:
+            with pytest.raises(EventMismatch, match="'channel'"):
+                await first_call(after, lambda invoice: invoice.read())
+            return
+        with capture_logs() as logs:
+            assert await first_call(after, lambda invoice: invoice.read()) == {"channel": "0"}
+        assert "schema.possible_rename" in [each["event"] for each in logs]
 
     async def test_fields_that_were_stored_together_are_unrelated(self, url):
         for names in (["ccy"], ["ccy", "note"], ["note"]):
