@@ -430,7 +430,11 @@ class ActorSystem:
     async def served(self) -> None:
         """Wait until this node is a cluster member and serves its share of the shards. Calls work before that too."""
         self._check_here()
-        await self.clustering.cluster.joined()
+        cluster = self.clustering.cluster
+        if cluster.defers_work:
+            # An application's start-up asks for the shards that its node would leave to others until it has ended.
+            cluster.set_starting(False)
+        await cluster.joined()
         await self.region.leases.served()
 
     async def leave(self, *, after_s: float = 0.0) -> None:

@@ -33,7 +33,6 @@ def node(journal, monkeypatch):
     async def run(shop, name=None):
         @asynccontextmanager
         async def lifespan(app):
-            await system.served()
             await shop.wait()
             yield
 
@@ -83,6 +82,15 @@ async def test_a_start_up_may_wait_for_a_task_that_no_other_node_has(journal, no
         async with node(shop) as new:
             await until(lambda: "task" in shop.happened)
             assert new.clustering.cluster.myself.status is Status.JOINING
+
+
+async def test_a_start_up_that_awaits_served_gets_its_shards(journal, node, shop):
+    async with ActorSystem(journal, shards=8, operations="", name="old") as old:
+        await old.served()
+        async with node(shop, name="new") as new:
+            await until(lambda: "waits" in shop.happened)
+            await new.served()
+            assert len(new.region.served_shards) == list(place(8, ["old", "new"])).count("new") > 0
 
 
 async def test_a_start_up_may_wait_for_its_own_shards(journal, node, shop, monkeypatch):
