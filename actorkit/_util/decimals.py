@@ -20,7 +20,7 @@ from actorkit._util.lazy_logger import LazyLogger
 R = TypeVar("R")
 
 _log = LazyLogger("actorkit.node")
-_arithmetic = attrgetter("prec", "rounding")
+_arithmetic = attrgetter("prec", "rounding", "Emin", "Emax", "traps")
 _HINT: Final = "Entities use the decimal context of the first node's start. To change it, set it on import."
 
 
@@ -53,11 +53,12 @@ class _NodeDecimals(threading.local):
 
     def _warn_if_ignored(self, other: Context, loop: AbstractEventLoop) -> None:
         """Workflows and threads begin with the default context, so only another one is the program's choice."""
-        used = _arithmetic(self.context)
-        ignored = _arithmetic(other)
-        if ignored == used or self._has_warned or ignored == _arithmetic(DefaultContext):
+        wanted = _arithmetic(other)
+        if wanted == _arithmetic(self.context) or self._has_warned or wanted == _arithmetic(DefaultContext):
             return
         self._has_warned = True
+        used = repr(self.context)
+        ignored = repr(other)
         # Later, because the checks of a handler would blame it for the log's I/O.
         loop.call_soon(lambda: _log.warning("node.decimal_context_ignored", used=used, ignored=ignored, hint=_HINT))
 

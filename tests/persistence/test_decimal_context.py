@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from decimal import ROUND_DOWN, ROUND_HALF_UP, Decimal, getcontext, localcontext
+from decimal import ROUND_DOWN, ROUND_HALF_UP, Decimal, Inexact, getcontext, localcontext
 
 import pytest
 from structlog.testing import capture_logs
@@ -128,7 +128,18 @@ async def test_an_ignored_context_is_logged_once(actor_system):
         await system.get(Bill, "ann").charge()
     [line] = [line for line in logs if line["log_level"] == "warning"]
     assert line["event"] == "node.decimal_context_ignored"
-    assert line["ignored"] == (28, ROUND_DOWN)
+    assert ROUND_DOWN in line["ignored"]
+    assert ROUND_HALF_UP in line["used"]
+
+
+async def test_an_ignored_trap_is_logged(actor_system):
+    system = await actor_system()
+    await system.served()
+    with capture_logs() as logs, localcontext(traps=[Inexact]):
+        assert await system.get(Bill, "ann").charge() == "0.13"
+    [line] = [line for line in logs if line["log_level"] == "warning"]
+    assert line["event"] == "node.decimal_context_ignored"
+    assert "traps=[Inexact]" in line["ignored"]
 
 
 async def test_a_simulated_node_gets_the_programs_context(simulated_cluster):
