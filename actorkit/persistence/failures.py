@@ -22,6 +22,10 @@ from actorkit.persistence.records import CommandOutcome, decode_outcome, encode_
 TEXT_MAX_CHARS = 2_000
 """The length to which an error's text is cut when it is sent to another node."""
 
+NOT_ACCEPTED = "cannot accept the call: "
+NO_CLASS = "no entity class"
+"""With these two texts, every release reports a command or a class that it lacks. Never reword them."""
+
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A ``CallError`` as it is sent to another node. ``kind`` names the class, and decides which fields are used."""
@@ -79,6 +83,21 @@ def checked_rejection(outcome: CommandOutcome, target: str) -> CallError | None:
     if why:
         return Unavailable(target, f"another release rejected it, and {why}. Declare both attributes")
     return rejection
+
+
+def not_accepted_by(node: str) -> str:
+    """Return the first words of the failure of a call that this node has not run, because it cannot read it."""
+    return f"its owner, the node at {node}, {NOT_ACCEPTED}"
+
+
+def is_not_accepted(why: str, *, by: str | None = None) -> bool:
+    """Return whether a failure says that an owner lacks a command or a class. Only its text travels between nodes.
+
+    With ``by``, that node must have refused the call itself. A handler that has run may quote another call's failure.
+    """
+    if by is not None:
+        return why.startswith(not_accepted_by(by))
+    return NOT_ACCEPTED in why or f"has {NO_CLASS} named " in why
 
 
 def unreadable_reply(target: str, method: str, error: Exception, *, writes: bool) -> CallError:

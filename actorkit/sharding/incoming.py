@@ -32,10 +32,10 @@ from actorkit.errors import (
 from actorkit.ids import PersistenceId
 from actorkit.load.transit import Transit
 from actorkit.persistence.calls import Call
-from actorkit.persistence.failures import failure_of
+from actorkit.persistence.failures import failure_of, not_accepted_by
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.messages import NOT_ACCEPTED, RemoteCall, RemoteReply, RemoteReturn
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 
@@ -138,7 +138,7 @@ class Incoming:
                     "they use the same journal."
                 )
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-            why = NOT_ACCEPTED.format(self._remoting.address) + (str(error) or repr(error))
+            why = not_accepted_by(self._remoting.address) + (str(error) or repr(error))
             self._fail(sender, message.number, pid, Unavailable(str(pid), why))
             return
         if region.is_stopping or message.tenure != shard.served_tenure:

@@ -27,7 +27,7 @@ with defaults, so that two adjacent versions understand each other. This module 
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 
@@ -41,9 +41,6 @@ _Count = Annotated[int, msgspec.Meta(ge=0)]
 _Attempt = Annotated[int, msgspec.Meta(ge=1)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=REMAINING_MAX_S)]
 _EntityId = Annotated[str, msgspec.Meta(min_length=1, max_length=ENTITY_ID_MAX_CHARS)]
-
-NOT_ACCEPTED: Final = "its owner, the node at {}, cannot accept the call: "
-"""Begins the failure of a call that the owner's release does not know. Senders look for these words."""
 
 
 class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-call"):

@@ -12,12 +12,12 @@ from actorkit.cluster.member import Status
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
 from actorkit.persistence.extension.fencing import FENCED_OFF, FenceChecks
-from actorkit.persistence.failures import Failure, unreadable_reply
+from actorkit.persistence.failures import Failure, is_not_accepted, unreadable_reply
 from actorkit.persistence.handling.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.messages import NOT_ACCEPTED, RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
 from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.shard import Shard
 from actorkit.transactions.hop_handlers import HOPS
@@ -127,7 +127,7 @@ class Router:
 
     def _retry_for_start_up(self, node: str, number: int, failure: Failure) -> None:
         """Take shards early if the start-up calls what an older release lacks. Requeue the call if it may run here."""
-        if not failure.why.startswith(NOT_ACCEPTED.format(node)):
+        if not is_not_accepted(failure.why, by=node):
             return
         shard = self._routing.shard_in_flight(node, number)
         if shard is None or not self.end_deferral_for(shard):

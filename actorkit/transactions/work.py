@@ -16,6 +16,7 @@ from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT
+from actorkit.persistence.failures import NOT_ACCEPTED
 from actorkit.persistence.handling.appends import append_of
 from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
@@ -221,7 +222,7 @@ class Work:
         try:
             call = self._call_of(request)
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-            return Unavailable(entity.stream, f"its owner cannot accept the call: {str(error) or repr(error)}")
+            return Unavailable(entity.stream, f"its owner {NOT_ACCEPTED}{str(error) or repr(error)}")
         decision.call = call
         # The entity's earlier calls in this transaction have run with the same decision.
         decision.has_returned = False
