@@ -4,9 +4,11 @@ import asyncio
 import calendar
 import logging
 import queue
+from decimal import ROUND_HALF_UP, Decimal, getcontext
 from functools import cache
 from random import Random
 
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
@@ -14,6 +16,7 @@ from actorkit import Event, PersistentActor, State, SystemSettings, applies, com
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.recovering import first_replays, snapshot_audit
+from actorkit.persistence.recovering.snapshots import SnapshotBody
 from actorkit.persistence.settings import PersistenceSettings
 from tests.support.waiting import until
 
@@ -43,6 +46,10 @@ LATE_SETTINGS = {
         lambda patch: patch.setattr(calendar.c, "firstweekday", calendar.WEDNESDAY),
     ),
     "a cached getter": (lambda: get_tariff()["fee"], lambda patch: patch.setitem(get_tariff(), "fee", 5)),
+    "the rounding": (
+        lambda: int(Decimal("4.5").quantize(1)),
+        lambda patch: patch.setattr(getcontext(), "rounding", ROUND_HALF_UP),
+    ),
 }
 """How a state reads its fee, and how the program sets that fee to 5."""
 
@@ -277,6 +284,27 @@ async def test_no_call_uses_a_replay_from_before_the_program_has_set_its_values(
     ledger = await service.deploy(new)
     assert await ledger.total() == 7 * (SMALL + 1)
     assert APPLIED.events <= 10
+
+
+@pytest.mark.thorough
+async def test_a_replay_is_kept_if_the_rounding_was_set_before_the_start(service, monkeypatch):
+    fee, load = LATE_SETTINGS["the rounding"]
+    load(monkeypatch)
+    await service.deploy(release(1), SMALL, 1)
+    ledger = await service.deploy(release(2, fee=fee))
+    await asyncio.sleep(2)
+    assert await ledger.total() == 7 * (SMALL + 1)
+    assert APPLIED.events <= SMALL + 2
+
+
+@pytest.mark.thorough
+async def test_only_the_snapshot_of_an_early_replay_has_a_format_that_earlier_releases_skip(service):
+    await service.deploy(release(1), SMALL, 1)
+    await service.deploy(release(2))
+    await asyncio.sleep(2)
+    stored = await service.journal.load_snapshots(STREAM)
+    bodies = [msgspec.msgpack.decode(each.payload[16:], type=SnapshotBody) for each in stored]
+    assert {each.has_start_values: each.format for each in bodies} == {False: 1, True: 2}
 
 
 @pytest.mark.thorough

@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 CODE_OFFSET: Final = 38
-_HEADER: Final = re.compile(rb".{16}[\x95\x96]\x01\xc4\x10.{16}\xc4\x10(.{16})", re.DOTALL)
+_HEADER: Final = re.compile(rb".{16}[\x95\x96][\x01\x02]\xc4\x10.{16}\xc4\x10(.{16})", re.DOTALL)
 
 
 def code_in(payload: bytes) -> bytes:
