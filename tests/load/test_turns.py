@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Event, PersistentActor, Run, ShardedActor, State, applies, command, published, query, workflow
-from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation import CpuSettings, NodeSettings, StoreSettings, World, spend_cpu
 
 COST_S = 0.02
 COUNT = 200
@@ -162,8 +162,9 @@ async def longest_stall_s(work):
     return longest_s
 
 
-def run(story):
-    world = World(1, NodeSettings(entities=[Product, Pricer, reprice_in_a_run.runs], cpu=CpuSettings()))
+def run(story, store=None):
+    settings = NodeSettings(entities=[Product, Pricer, reprice_in_a_run.runs], cpu=CpuSettings())
+    world = World(1, settings, store=store or StoreSettings())
     world.run(story)
     assert world.findings() == []
 
@@ -207,6 +208,26 @@ def test_a_batch_stalls_neither_the_loop_nor_ordinary_calls(batch):
         await world.spawn(node.process, on_node(node.system), name="batch")
 
     run(story)
+
+
+@pytest.mark.thorough
+def test_messages_that_emit_nothing_hold_their_entity_for_few_slow_commits():
+    async def on_node(system):
+        product = system.get(Product, "flooded")
+        await product.sell()
+        await system.get(Product, "catalogue").flood("consider")
+        counts = []
+        while 2 not in counts:
+            counts.append(await product.count.options(deadline_s=4)())
+            await asyncio.sleep(0.05)
+        assert counts[0] == 1
+
+    async def story(world):
+        (node,) = world.nodes
+        await node.system.served()
+        await world.spawn(node.process, on_node(node.system), name="calls")
+
+    run(story, StoreSettings(sync_s=(0.4, 0.4)))
 
 
 @pytest.mark.thorough
