@@ -212,6 +212,8 @@ class TestDeploys:
         with before_the_check(monkeypatch) if is_old_journal else nullcontext():
             await first_call(before, lambda invoice: invoice.put({"note": "paid"}))
         if not is_old_journal:
+            async with ActorSystem(url, entities=[before], client=True):
+                pass
             with pytest.raises(EventMismatch, match="'channel'"):
                 await first_call(after, lambda invoice: invoice.read())
             return
