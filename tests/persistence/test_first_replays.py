@@ -298,6 +298,15 @@ async def test_a_replay_is_kept_if_the_rounding_was_set_before_the_start(service
 
 
 @pytest.mark.thorough
+async def test_a_late_rounding_leaves_a_view_fit_for_its_checkpoint(service, monkeypatch):
+    cls = release(1)
+    await service.deploy(cls)
+    monkeypatch.setattr(getcontext(), "rounding", ROUND_HALF_UP)
+    assert cls.entity_type.code.has_changed_values()
+    assert not cls.entity_type.published["shown"].code.has_changed()
+
+
+@pytest.mark.thorough
 async def test_only_the_snapshot_of_an_early_replay_has_a_format_that_earlier_releases_skip(service):
     await service.deploy(release(1), SMALL, 1)
     await service.deploy(release(2))
