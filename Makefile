@@ -188,14 +188,17 @@ test-system: $(VENV)/.ready-to-develop
 
 # Each starts from a new environment with the locked versions, and then changes them.
 test-newest: VERSIONS = --upgrade --upgrade-strategy eager -e '.[dev]'
-test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.support.lowest_versions)
+test-newest: MARKERS = not long
+# Naming OpenTelemetry's SDK makes pip choose the one that fits the API.
+test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.support.lowest_versions) opentelemetry-sdk
+test-lowest: MARKERS = not long and not locked_versions
 test-newest test-lowest: test-%:
 	rm -rf build/$*
 	$(MAKE) VENV=build/$* build/$*/.ready-to-develop
 	build/$*/bin/python -m pip install --quiet --disable-pip-version-check $(VERSIONS)
 	@echo 'Versions that differ from $(LOCK):'
 	@build/$*/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
-	build/$*/bin/python $(PYTEST) -m 'not long' $(PYTEST_ARGS)
+	build/$*/bin/python $(PYTEST) --timeout 240 -m '$(MARKERS)' $(PYTEST_ARGS)
 
 # Tracing slows the tests down, so they get more time. The report is printed even if a test fails.
 coverage: export COVERAGE_FILE := $(abspath build/coverage/data)
