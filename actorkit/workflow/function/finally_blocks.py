@@ -21,9 +21,12 @@ def in_finally(error: BaseException | None = None) -> bool:
     The block that handles ``error`` counts too, because it may have started the task.
     """
     trace = None if error is None else error.__traceback__
-    # A ``with`` statement after the line that has failed is part of the handler, and its exit does not get the error.
-    if trace is not None and _in_cleanup(trace.tb_frame, exits=trace.tb_frame.f_lineno <= trace.tb_lineno):
-        return True
+    if trace is not None:
+        # A frame that the error has left through ``except*`` has no line.
+        line = trace.tb_frame.f_lineno or 0
+        # A ``with`` statement after the line that has failed is part of the handler. Its exit does not get the error.
+        if _in_cleanup(trace.tb_frame, exits=line <= (trace.tb_lineno or 0)):
+            return True
     return any(map(_in_cleanup, user_frames()))
 
 

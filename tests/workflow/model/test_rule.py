@@ -6,7 +6,20 @@ import pytest
 from hypothesis import HealthCheck, assume, example, given, settings
 
 from tests.workflow.model.comparison import differences, model_of, race_differences
-from tests.workflow.model.programs import Bug, Catch, Finally, Limited, Program, Series, Step, Timeout
+from tests.workflow.model.programs import (
+    Bug,
+    Catch,
+    Child,
+    Finally,
+    Limited,
+    Parallel,
+    Program,
+    Reject,
+    Series,
+    Step,
+    Timeout,
+    Wait,
+)
 from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios, steered_scenarios
 
 pytestmark = pytest.mark.thorough
@@ -34,6 +47,13 @@ def check(scenario):
 @example(Scenario(Program(Series((Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))))), (Cancel(4),)))
 def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
     check(scenario)
+
+
+def test_a_child_is_cancelled_although_its_task_ends_through_except_star():
+    scenario = Scenario(Program(Parallel("gather", (Reject(), Catch(Child(Program(Wait())))))))
+    model = model_of(scenario)
+    assert model.observed.endings["main.1.c.child"] == ("refused", None)
+    assert differences(scenario, model) == []
 
 
 @pytest.mark.slow

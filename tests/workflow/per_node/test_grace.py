@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
@@ -119,7 +120,7 @@ async def test_a_hand_off_repeats_no_step_and_calls_go_on_meanwhile(simulated_cl
     await asyncio.sleep(6)
     runs = [cluster.get(two_steps, str(number)) for number in range(12)]
     for run in runs:
-        await run.start(20)
+        await cluster.surely(partial(run.start, 20))
     cluster.start("node-1") if change == "joins" else cluster.node("node-1").leave()
     await asyncio.sleep(5)
     async with asyncio.timeout(1):
@@ -148,7 +149,7 @@ async def test_a_node_stops_although_its_hand_offs_ended_during_a_grace_period(s
     cluster.crash("node-1")
     await asyncio.sleep(6)
     for number in range(12):
-        await cluster.get(two_steps, str(number)).start(900)
+        await cluster.surely(partial(cluster.get(two_steps, str(number)).start, 900))
     cluster.start("node-1")
     await asyncio.sleep(3)
     for task in asyncio.all_tasks():
@@ -166,7 +167,7 @@ async def test_runs_go_on_when_the_node_that_wanted_their_shards_dies(simulated_
     cluster.crash("node-1")
     await asyncio.sleep(6)
     for number in range(20):
-        await cluster.get(two_steps, f"long {number}").start(900)
+        await cluster.surely(partial(cluster.get(two_steps, f"long {number}").start, 900))
     cluster.start("node-1")
     await asyncio.sleep(3)
     runs = [cluster.get(two_steps, str(number)) for number in range(12)]
