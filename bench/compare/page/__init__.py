@@ -33,6 +33,8 @@ INTRODUCTION = f"""\
 
 This page compares actorkit with other ways to make commands and workflows durable. Every system replies only after its
 write is synced to disk. actorkit's authors wrote all the programs, and ran them on one machine.
+A virtual machine's speed can differ by a factor of two between runs, so compare only figures that were measured
+side by side.
 [The method and the settings](../bench/compare/README.md) have a page of their own.
 [The other benchmarks](../bench/README.md) measure actorkit's features one by one, and
 [a further page](../bench/report/README.md) repeats a published comparison of Ray with plain Python."""
