@@ -67,7 +67,7 @@ def test_the_summary_and_the_totals_name_the_tests_over_their_limit(tmp_path):
     def python(*arguments):
         return subprocess.check_output([sys.executable, *arguments], cwd=tmp_path, env=environment, text=True)
 
-    summary = python("-m", "pytest", "-p", "xdist", "-n", "1", "--junitxml=slow.xml")
+    summary = python("-m", "pytest", "-p", "xdist", "-n", "1", "--basetemp", tmp_path / "temp", "--junitxml=slow.xml")
     totals = python(PROJECT / ".ci" / "totals.py", "stages", "slow.xml")
     for output in (summary, totals):
         named = re.findall(r"::(\w+): [\d.]+ s of CPU time", output)

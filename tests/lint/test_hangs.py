@@ -46,7 +46,7 @@ def test_a_hanging_test_is_ended_and_shows_where_it_waits(tmp_path):
     (tmp_path / "test_them.py").write_text(TESTS)
     plugins = ["-p", "xdist", "-p", "timeout"]
     ended = subprocess.run(
-        [sys.executable, "-m", "pytest", *plugins, "-n", "1"],
+        [sys.executable, "-m", "pytest", *plugins, "-n", "1", "--basetemp", tmp_path / "temp"],
         cwd=tmp_path,
         env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[2])},
         capture_output=True,
