@@ -214,7 +214,8 @@ class Failing(State):
     def counted(self, event: Counted) -> None:
         match event.word:
             case "deep":
-                for _ in range(5_000):
+                # From Python 3.14 on, the stack limits the depth. With 8 MiB, 20,000 levels still get a snapshot.
+                for _ in range(200_000):
                     self.held = [self.held]
             case "surrogate":
                 self.held = "\ud800"
