@@ -19,6 +19,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.archive import Cleanup
 from actorkit.journal.parts import parts_of
 from actorkit.limits import read_limit
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
 from actorkit.projection.running.health import WAITS
 from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
@@ -694,11 +695,20 @@ def removed_runs_leave_the_archive(model: Model, real: Deployment, cleanup: Clea
         assert [name for name in model.gone_from_archive() if f"'{name}'" in segments] == []
 
 
+async def no_snapshot_remains(real: Deployment, ids: list[str]) -> None:
+    for stream, *_ in (await real.journal.rows())["snapshot"]:
+        if isinstance(stream, bytes):
+            stream = stream.decode()
+        assert stream.partition("/")[2] not in ids
+
+
 def no_table_grows(before: dict[str, int], after: dict[str, int], *, deleted_entities: int) -> None:
     """A table may gain a row for each shard, such as a segment with events that stay, but none for each life.
 
     The exception is the record of a deletion, which stays so that the versions of a reused id keep counting.
     """
     allowed = {**dict.fromkeys(_DELETION_TABLES, deleted_entities), "gap": SHARDS * _UNPACKED_GAPS_MAX}
+    # One shopper takes part in all lives. Its snapshots come on top of each shard's view checkpoint.
+    allowed["snapshot"] = PersistenceSettings().snapshots_keep
     grown = {table: rows - before.get(table, 0) for table, rows in after.items()}
     assert {table: rows for table, rows in grown.items() if rows > SHARDS + allowed.get(table, 0)} == {}

@@ -923,6 +923,7 @@ async def short_lives(model: Model, real: Deployment, lives: int) -> None:
     before = await clean_up()
     await live(ids := [f"short-{model.requests}-{number}" for number in range(lives)])
     checks.no_table_grows(before, await clean_up(), deleted_entities=len(ids))
+    await checks.no_snapshot_remains(real, ids)
 
 
 # Bookings and payouts. A trouble or a tariff applies from its operation on.
