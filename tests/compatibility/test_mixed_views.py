@@ -22,7 +22,7 @@ METHOD = "def cents(self) -> int:\n        return "
 
 
 @pytest.mark.verifies("P6")
-@pytest.mark.parametrize("release", with_previous("0.4.0", "0.5.0"))
+@pytest.mark.parametrize("release", with_previous("0.4.0", "0.5.0", "0.6.0"))
 async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     negated = inspect.getsource(shared_tills).replace(METHOD, METHOD + "-")

@@ -19,7 +19,7 @@ from tests.sharded.actors import hooks
 from tests.sharded.rooms import Room
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.heavy]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 PROGRAM = "from tests.sharded.rooms import Room\n" + OLD_NODE
 IDS = [str(number) for number in range(40)]
