@@ -18,11 +18,14 @@ import threading
 from collections.abc import Mapping, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TextIO, cast
 
+from actorkit._util.bare_loop import BareLoop
 from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
 from actorkit._util.lazy_logger import LazyLogger
 from actorkit._util.log_writer import LogWriter
+from actorkit._util.nested_loops import current_loop
 from actorkit._util.terminal import printable
 
 if TYPE_CHECKING:
@@ -78,6 +81,8 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
 
     Logging never blocks. Up to 10,000 lines wait for a writer thread, and further lines are dropped.
 
+    The lines that a workflow function repeats in a replay are dropped, also those of `logging`.
+
     Args:
         json: Write one JSON object per line, instead of columns for people.
         level: The lowest level to write, as a number or name from `logging`.
@@ -92,7 +97,23 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
     if threshold is None:
         raise ValueError(f"{level!r} is not a log level. Use one of {', '.join(logging.getLevelNamesMapping())}.")
     out = stream if stream is not None else sys.stderr
+    writer = _writer(out)
+    own, others = structlog.WriteLogger(writer), structlog.WriteLogger(writer)
+
+    def logger_named(name: object = "", *_: object) -> structlog.WriteLogger:
+        # Some of actorkit's warnings come once in a process, and that may be during a replay.
+        if str(name).startswith("actorkit."):
+            return own
+        return others
+
+    def drop_replayed(logger: Any, _method: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+        if logger is not own and _is_replaying():
+            raise structlog.DropEvent
+        return line
+
+    _drop_replayed_records()
     processors: list[Any] = [
+        drop_replayed,
         add_context,
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
@@ -111,9 +132,36 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
-        logger_factory=structlog.WriteLoggerFactory(_writer(out)),
+        logger_factory=logger_named,
         cache_logger_on_first_use=False,
     )
+
+
+def _is_replaying() -> bool:
+    # The loop tells, and no context variable, because a step can inherit the variables of its workflow function.
+    loop = current_loop()
+    return isinstance(loop, BareLoop) and loop.is_replaying()
+
+
+def _is_new(record: logging.LogRecord) -> bool:
+    return not _is_replaying() or record.name.startswith("actorkit.")
+
+
+@cache
+def _drop_replayed_records() -> None:
+    """Gives a filter to each logger of ``logging`` when a replay uses it.
+
+    A filter on the root logger would not see the records of other loggers, and handlers may be added later.
+    """
+    make_record = logging.getLogRecordFactory()
+
+    def make_and_filter(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = make_record(*args, **kwargs)
+        if _is_replaying():
+            logging.getLogger(record.name).addFilter(_is_new)
+        return record
+
+    logging.setLogRecordFactory(make_and_filter)
 
 
 class _Escaped(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from concurrent.futures import Executor
 from enum import Enum
 from typing import Any
@@ -34,6 +35,9 @@ def _refused(name: str, reach: Reach) -> Any:
 
 class BareLoop(asyncio.AbstractEventLoop):
     """A loop without threads, sockets and processes."""
+
+    is_replaying: Callable[[], bool] = staticmethod(lambda: False)
+    """Returns True while the loop repeats code that has run before."""
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         """Return the error to raise when code requests a resource that this loop does not provide."""

@@ -92,6 +92,16 @@ class Run:
         return from_unix_us(self._execution.loop.now_us)
 
     @property
+    def is_replaying(self) -> bool:
+        """True while the function repeats code that has run before. It is always False in a step.
+
+        Use it to skip a metric or a log line, and never to decide about a step. After a crash, the code since the last
+        stored outcome runs again with False. `actorkit.logs.configure` already drops the log lines of a replay.
+        """
+        loop = self._execution.loop
+        return function_loop() is loop and loop.is_replaying()
+
+    @property
     def random(self) -> Random:
         """A random number generator that gives the same numbers on replay. Do not use it for secrets.
 
