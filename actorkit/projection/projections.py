@@ -30,6 +30,7 @@ from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.running.layout import prepare
 from actorkit.projection.running.ordered import OrderedProjector
 from actorkit.projection.running.projector import Projector
+from actorkit.projection.running.sink import SinkProjector
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.write_tokens import Scope, token_of
@@ -37,6 +38,14 @@ from actorkit.write_tokens import Scope, token_of
 _DEADLINE_S: Final = 2.0
 _STARTS: Final = 5
 """Attempts to create tables."""
+
+
+def _projector_class(output: Output) -> type[Projector]:
+    if output.telling is not None:
+        return SinkProjector
+    if output.ordered:
+        return OrderedProjector
+    return Projector
 
 
 class Projections:
@@ -93,9 +102,7 @@ class Projections:
         write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
         self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
         self._projectors = {
-            each.name: (OrderedProjector if each.ordered else Projector)(
-                self._source_of(node, each), self._progress[each.name], each, settings
-            )
+            each.name: _projector_class(each)(self._source_of(node, each), self._progress[each.name], each, settings)
             for each in outputs
         }
         if len(self._projectors) < len(outputs):

@@ -27,3 +27,8 @@ class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     tell_timeout_s: float = 30.0
     """The time limit for delivering one event."""
+
+    stop_timeout_s: float = 10.0
+    """The time that a sink's running deliveries get to finish when it stops or their shard moves. The others are
+    cancelled, and repeated by the next owner.
+    """

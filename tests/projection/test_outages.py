@@ -136,7 +136,7 @@ async def test_the_lag_grows_while_a_handler_hangs_and_its_timeout_is_named(syst
             await asyncio.Event().wait()
 
     await system.get(Box, "a").put(1)
-    async with Projections(system, reports, [Hook()]):
+    async with Projections(system, reports, [Hook()], settings=ProjectionSettings(stop_timeout_s=0)):
         await lag_becomes("outage_hook", lambda lag: lag >= 600)
     hook = Hook()
     async with Projections(system, reports, [hook], settings=ProjectionSettings(tell_timeout_s=0.01)) as sinks:

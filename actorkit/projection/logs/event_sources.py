@@ -8,7 +8,8 @@ event count once, so two nodes that disagree for a moment only repeat a read.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from actorkit.cluster.cluster import Cluster
@@ -60,6 +61,13 @@ class EventSource:
     def shards(self) -> Sequence[int]:
         """The shards whose events this process projects."""
         return range(self.store.shards)
+
+    def serves(self, shard: int) -> bool:
+        """True if a sink in this process may deliver the events of this shard."""
+        return True
+
+    def put_off_moves(self, holds: Callable[[int], bool]) -> None:
+        """Until ``close``, polls ``holds`` with each shard that is due to move, and keeps it while that is true."""
 
     def mark(self) -> object:
         """A value that usually changes when something was stored in these shards."""
@@ -115,6 +123,7 @@ class NodeShards(EventSource):
         self._version = version
         self._database = ""
         self._covers = covers
+        self._unsubscribe: Callable[[], None] = lambda: None
         self._unlisted_since_s: dict[NodeId, float] = {}
         self._earlier_seen_s: dict[str, float] = {}
         """The nodes with only an earlier version that have not left in order, each with the time when last seen."""
@@ -133,6 +142,7 @@ class NodeShards(EventSource):
         self._heartbeats.append(self._note_earlier_nodes)
 
     def close(self) -> None:
+        self._unsubscribe()
         self._heartbeats.remove(self._note_earlier_nodes)
         entries = self._announced()
         entries.remove(self._entry)
@@ -162,6 +172,14 @@ class NodeShards(EventSource):
 
     def shards(self) -> Sequence[int]:
         return sorted(self.own_shards().union(self._covered()))
+
+    def serves(self, shard: int) -> bool:
+        return self._node.region.shards[shard].direct
+
+    def put_off_moves(self, holds: Callable[[int], bool]) -> None:
+        checks = self._node.region.keeps_shard
+        checks.append(holds)
+        self._unsubscribe = partial(checks.remove, holds)
 
     def own_shards(self) -> set[int]:
         return {shard.number for shard in self._node.region.served_shards}

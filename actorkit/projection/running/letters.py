@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import sqlalchemy as sa
 import structlog
@@ -30,6 +30,7 @@ from actorkit.projection.settings import ProjectionSettings
 _log = structlog.get_logger("actorkit.projection")
 _CREATED = Counter("actorkit_projection_dead_letters", "Events that this process has dead-lettered.", ["projection"])
 _TEXT_MAX_CHARS: Final = 20_000
+_Take: TypeAlias = Callable[[AsyncConnection | None, Sequence[Recorded]], Awaitable[dict[str, FailedEvent]]]
 
 
 class Letter(NamedTuple):
@@ -57,6 +58,11 @@ class _Behind(Exception):
     """The error of an event that has not failed itself, but waits for an earlier one."""
 
 
+def postponed(record: Recorded) -> FailedEvent:
+    """Marks the event at which a sink has interrupted an entity. Its letter is due at once."""
+    return FailedEvent(record, _Behind("it has not failed, and is delivered next"))
+
+
 class DeadLetters:
     """The dead letters of one version of a projection."""
 
@@ -70,6 +76,7 @@ class DeadLetters:
         self.skipping = Skipping(output.sources)
         self.foreign = frozenset[str]()
         """The events that only another release handles, and the state row's marks."""
+        self.retrying: Sequence[Letter] = ()
         self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
         self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._is_waiting)
 
@@ -178,10 +185,10 @@ class DeadLetters:
             "state": "retry" if isinstance(error, _Behind) else "parked",
         }
 
-    async def retry(self, store: Store, shards: Collection[int]) -> None:
-        """Retries the letters of these shards that are due."""
+    async def retry(self, store: Store, is_mine: Callable[[int], bool], take: _Take) -> None:
+        """Gives the events of the due letters to ``take``, in the shards for which ``is_mine`` holds."""
         async with self._progress.engine.connect() as db:
-            due = [letter for letter in await self.read(db) if letter.shard in shards and self.is_due(letter)]
+            due = [letter for letter in await self.read(db) if is_mine(letter.shard) and self.is_due(letter)]
         if due and (count := partition_count(store)) > 1:
             # A retry reads the journal inside its transaction, for which other batches may have to wait.
             with partial_reads() as missing:
@@ -191,29 +198,36 @@ class DeadLetters:
         at_once = 1 if is_table else self._settings.tell_at_once
         is_failing = False
         for first in range(0, len(due), at_once):
-            some = due[first : first + at_once]
+            some = [letter for letter in due[first : first + at_once] if is_mine(letter.shard)]
             # While retries fail, a few per second are enough.
-            if not is_failing or (is_table and self.is_untried(some[0])):
-                results = await asyncio.gather(*(self._retry(store, each) for each in some), return_exceptions=True)
+            if some and (not is_failing or (is_table and self.is_untried(some[0]))):
+                self.retrying = some
+                try:
+                    retries = [self._retry(store, each, take) for each in some]
+                    results = await asyncio.gather(*retries, return_exceptions=True)
+                finally:
+                    self.retrying = ()
                 for result in results:
                     if isinstance(result, BaseException):
                         raise result
                 is_failing |= not any(results)
 
-    async def _retry(self, store: Store, letter: Letter) -> bool:
+    async def _retry(self, store: Store, letter: Letter, take: _Take) -> bool:
         """Returns False if an event of the entity still cannot be applied."""
         last, delivered = letter.sequence, None
         if self._output.telling is not None:
             async with self._progress.engine.connect() as db:
+                if await self.read(db, letter.id) != [letter]:
+                    return True  # Its shard was away meanwhile, or an operator has changed it.
                 until = (await self._progress.positions(db)).get(letter.shard, 0)
-            delivered, last = await self._apply(store, None, letter, until)
+            delivered, last = await self._apply(store, None, letter, until, take)
         async with self._progress.writing() as db:
             until = await self._progress.lock(db, letter.shard)
             found = await self.read(db, letter.id)
             if not found:
                 return True
             if delivered is None:
-                failures, last = await self._apply(store, db, found[0], until)
+                failures, last = await self._apply(store, db, found[0], until, take)
             elif found[0].state == letter.state:
                 failures = delivered
             else:
@@ -226,10 +240,10 @@ class DeadLetters:
             is_dropped = found[0].state == "drop" and (self._output.deletes_rows or not self._output.has_rows)
             if is_dropped and await _deletion_after(store, letter, until):
                 await db.execute(sa.delete(LETTER).where(LETTER.c.id == letter.id))
-        return not failures
+        return all(isinstance(each.error, _Behind) for each in failures.values())
 
     async def _apply(
-        self, store: Store, db: AsyncConnection | None, letter: Letter, until: int
+        self, store: Store, db: AsyncConnection | None, letter: Letter, until: int, take: _Take
     ) -> tuple[Mapping[str, FailedEvent], int]:
         """Applies one batch of the entity's events from the letter on. Returns the failure and the last sequence."""
         after = letter.sequence - (letter.state != "drop")
@@ -243,7 +257,7 @@ class DeadLetters:
         records: Sequence[Recorded] = [record for record in page if record.position <= until]
         batch, last = self.sort(records, ()), records[-1].sequence if records else after
         foreign = self.foreign
-        failures = {**batch.foreign, **await self._output.take(db, batch.wanted)}
+        failures = {**batch.foreign, **await take(db, batch.wanted)}
         if db is not None:
             await self.note_skipped(db, records, foreign, sequences_of(failures))
         return failures, last

@@ -214,7 +214,7 @@ class Projector:
 
     async def _retry_letters(self) -> None:
         if self.health.is_active:
-            await self._letters.retry(self._source.store, set(self._shards()))
+            await self._letters.retry(self._source.store, set(self._shards()).__contains__, self._output.take)
 
     # ----------------------------------------------------------------------------------------------------- projecting
 
@@ -227,7 +227,7 @@ class Projector:
 
     async def _project(self) -> None:
         try:
-            has_more = self.health.is_active and await self._advance()
+            has_more = self._may_advance() and await self._advance()
             self.health.waits_for = self._waits_for()
             if has_more:
                 return
@@ -240,31 +240,44 @@ class Projector:
             await self.health.check()
         await asyncio.sleep(self._settings.poll_s)
 
+    def _may_advance(self) -> bool:
+        return self.health.is_active
+
+    def _readable(self) -> Sequence[int]:
+        return self._shards()
+
     async def _advance(self) -> bool:
         """Projects one batch. Returns True if more is waiting."""
+        pages = await self._read()
+        if not pages:
+            return False
+        self._moved(await self._store(pages))
+        return self._reader.has_more
+
+    async def _read(self, unstored: Sequence[Page] = ()) -> list[Page]:
+        """Returns the next batch. It follows the ``unstored`` pages in their shards."""
         # The mark may miss a change, so the log is also read once a second.
         mark = self._source.mark(), int(asyncio.get_running_loop().time() / _CHECK_S)
         if self.health.blocked or (mark == self._mark and not self._is_stale):
-            return False
-        shards = self._shards()
+            return []
+        shards = self._readable()
         # Another node has moved the cursor of a shard that was away.
         self._is_stale |= not self._own.issuperset(shards)
         self._own = set(shards)
         if self._is_stale or any(shard not in self._cursors for shard in shards):
             self._is_stale = False
             self._cursors = await self._progress.load(shards)
-        pages = await self._reader.next(shards, self._cursors)
+        pages = await self._reader.next(shards, self._cursors | {page.shard: page.last for page in unstored})
         if pages:
             # A shard may have moved during the read, to a later release with events that this code would skip.
-            kept = set(self._shards())
+            kept = set(self._readable()).intersection(shards)
             pages = [page for page in pages if page.shard in kept]
         if pages or self._reader.is_complete:
-            self._begins([record for page in pages for record in page.records[:1]])
-        if not pages:
-            self._mark = mark if self._reader.is_complete else None
-            return False
-        self._moved(await (self._store(pages) if self._output.telling is None else self._deliver(pages)))
-        return self._reader.has_more
+            self._begins([record for page in (*unstored, *pages) for record in page.records[:1]])
+        self._mark = None
+        if not pages and not unstored and self._reader.is_complete:
+            self._mark = mark
+        return pages
 
     async def _store(self, pages: Sequence[Page]) -> Sequence[Page]:
         async with self._progress.writing() as db:
@@ -276,22 +289,6 @@ class Projector:
             failures = {**batch.foreign, **await self._traced.take(db, batch.wanted)}
             await self._letters.add(db, failures.values())
             await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
-        return moved
-
-    async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
-        """Delivers the events first, and then moves the cursors."""
-        async with self._progress.engine.connect() as db:
-            before = self._letters.sort(_records(pages), await self._letters.waiting(db))
-        failures = await self._traced.take(None, before.wanted)
-        async with self._progress.writing() as db:
-            moved = await self._move(db, pages)
-            await forget_deleted(db, self._output, [*_records(moved)])
-            # Meanwhile a dead letter may have been resolved, and another release may have started.
-            waiting = await self._letters.waiting(db)
-            behind = {stream: each for stream, each in before.behind.items() if stream not in waiting}
-            failures = {**self._letters.sort(_records(moved), ()).foreign, **failures, **behind}
-            shards = {page.shard for page in moved}
-            await self._letters.add(db, [each for each in failures.values() if each.record.shard in shards])
         return moved
 
     async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> list[Page]:
@@ -372,12 +369,16 @@ class Projector:
                 why = health.stopped.text if health.stopped else health.switch_error if is_done else self._obstacle()
                 if why:
                     raise ProjectionStopped(f"Projection {self._output.name} is stopped: {why}.")
-                if is_done and not health.switch_waits:
+                if is_done and not health.switch_waits and not await self._is_delivering(heads):
                     return
                 if is_done:
                     await asyncio.sleep(_CHECK_S)
             await asyncio.sleep(self._settings.poll_s)
             await self._wait_for_own_progress(heads)
+
+    async def _is_delivering(self, heads: Mapping[int, int]) -> bool:
+        """True if the cursors have passed events up to these heads that have not failed, and are still to come."""
+        return False
 
     def _may_have_skipped(self, asked_s: float) -> bool:
         """True if the cursors may have passed a removed state whose successor lies beyond the heads of ``asked_s``."""

@@ -1,0 +1,317 @@
+"""Runs a sink: delivers events first, then moves the cursors, and hands a shard over without repeating an event.
+
+A cursor passes only what is delivered, and entities overtake each other. Here `a` is slow, and capitals are delivered::
+
+    A B | a C a D | b c
+        cursor    frontier
+
+The records between the two stay in memory, so the other entities go on. Before the shard moves or the process stops,
+nothing beyond the frontier begins, and the cursor is brought up to it. If `a` is too slow for that, its events are
+stored as a letter that is due at once, which the next owner delivers before any later event of `a`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Final
+
+import structlog
+
+from actorkit._util.slices import TimeSlice
+from actorkit.journal.protocols import Recorded
+from actorkit.projection.database.progress import Progress
+from actorkit.projection.events import FailedEvent
+from actorkit.projection.logs.cursors import BrokenLog, Cursor
+from actorkit.projection.logs.event_sources import EventSource
+from actorkit.projection.logs.reading import Page
+from actorkit.projection.outputs import Output, by_stream
+from actorkit.projection.running.calls import ROUND_S, Calls
+from actorkit.projection.running.deletions import forget_deleted
+from actorkit.projection.running.letters import Sorted, postponed
+from actorkit.projection.running.projector import Projector
+from actorkit.projection.settings import ProjectionSettings
+
+_log = structlog.get_logger("actorkit.projection")
+
+_FORGOTTEN_S: Final = 2.0
+"""A shard resumes if the region has not asked about it for this long. It stays, or something else delays its move."""
+_IN_BATCH_MAX: Final = 16
+"""An output that takes batches sends an entity's events one by one, so this number decides how long a batch takes."""
+_STORING_S: Final = 2.0
+"""The time to store the progress after ``stop_timeout_s``."""
+
+
+@dataclass(slots=True)
+class _Unstored:
+    """The records of one shard that follow its stored cursor, and what has become of them."""
+
+    page: Page
+    frontier: int = 0
+    """The last position whose delivery has begun."""
+    delivered: set[int] = field(default_factory=set[int])
+    failures: dict[str, FailedEvent] = field(default_factory=dict[str, FailedEvent])
+
+    def note(self, record: Recorded, failures: Mapping[str, FailedEvent]) -> None:
+        if record.stream in failures:
+            self.failures[record.stream] = failures[record.stream]
+        else:
+            self.delivered.add(record.position)
+
+    def left(self, records: Sequence[Recorded]) -> list[Recorded]:
+        return [each for each in records if each.position not in self.delivered and each.stream not in self.failures]
+
+
+@dataclass(slots=True)
+class _Halt:
+    began_s: float
+    asked_s: float
+    is_overdue: bool = False
+
+
+class SinkProjector(Projector):
+    """Runs an ``AtLeastOnce``."""
+
+    def __init__(self, source: EventSource, progress: Progress, output: Output, settings: ProjectionSettings) -> None:
+        super().__init__(source, progress, output, settings)
+        self._calls = Calls(self._deliver, settings.tell_at_once, self._tasks)
+        self._unstored: dict[int, _Unstored] = {}
+        self._halts: dict[int, _Halt] = {}
+        self._is_closing = False
+        self._has_more_letters = False
+
+    def start(self) -> None:
+        self._now_s = asyncio.get_running_loop().time
+        self._is_closing = False
+        self._halts.clear()
+        self._unstored.clear()
+        super().start()
+        self._source.put_off_moves(self._holds)
+
+    async def close(self) -> None:
+        self._is_closing = True
+        try:
+            while [shard for shard in range(self._source.store.shards) if self._holds(shard)]:
+                await asyncio.sleep(self._settings.poll_s)
+        finally:
+            await super().close()
+
+    # --------------------------------------------------------------------------------------------------- handing over
+
+    def _holds(self, shard: int) -> bool:
+        """Halts a shard that is about to go. Returns True until its progress is stored, or the time is up."""
+        now_s = self._now_s()
+        halt = self._halts.setdefault(shard, _Halt(now_s, now_s))
+        halt.asked_s = now_s
+        self._own.discard(shard)
+        if not self._is_busy(shard):
+            return False
+        overdue_s = now_s - halt.began_s - self._settings.stop_timeout_s
+        if overdue_s > 0 and not halt.is_overdue:
+            halt.is_overdue = True
+            why = "deliveries were not finished and stored in time, and may be repeated. Raise stop_timeout_s"
+            _log.warning("projection.grace_over", projection=self._output.name, shard=shard, why=why)
+        return overdue_s < _STORING_S
+
+    def _is_busy(self, shard: int) -> bool:
+        return shard in self._unstored or any(letter.shard == shard for letter in self._letters.retrying)
+
+    def _halted_s(self, shard: int) -> float:
+        if shard not in self._halts:
+            return 0.0
+        return self._now_s() - self._halts[shard].began_s
+
+    def _may_deliver(self, shard: int) -> bool:
+        return shard not in self._halts and self.health.is_active and self._source.serves(shard)
+
+    def _resume_forgotten(self) -> None:
+        for shard, halt in list(self._halts.items()):
+            if self._now_s() > halt.asked_s + _FORGOTTEN_S and not self._is_closing and not self._is_busy(shard):
+                del self._halts[shard]
+
+    # ----------------------------------------------------------------------------------------------------- delivering
+
+    def _may_advance(self) -> bool:
+        self._resume_forgotten()
+        if self.health.stopped:
+            self._unstored.clear()
+        return self.health.is_active or bool(self._unstored)
+
+    def _readable(self) -> Sequence[int]:
+        full = {shard for shard, each in self._unstored.items() if len(each.page.records) >= self._settings.events_max}
+        return [shard for shard in self._shards() if shard not in self._halts and shard not in full]
+
+    async def _advance(self) -> bool:
+        pages: list[Page] = []
+        if self.health.is_active and not self._is_closing:
+            try:
+                pages = await self._read([each.page for each in self._unstored.values()])
+            except BrokenLog:
+                # Only a read from the stored cursors can stop the sink.
+                self._unstored.clear()
+                raise
+        if not pages and not self._unstored:
+            return False
+        async with self._progress.engine.connect() as db:
+            waiting = await self._letters.waiting(db)
+        for page in pages:
+            self._add(page)
+        batches = {shard: self._letters.sort(each.page.records, waiting) for shard, each in self._unstored.items()}
+        left = [self._unstored[shard].left(batch.wanted) for shard, batch in batches.items()]
+        if self._output.takes_batches:
+            is_cut_short = await self._deliver_batches([record for records in left for record in records])
+        else:
+            is_cut_short = await self._calls.round(left)
+        await self._store_progress(batches)
+        return is_cut_short or self._reader.has_more
+
+    def _add(self, page: Page) -> None:
+        unstored = self._unstored.get(page.shard)
+        if unstored is not None:
+            unstored.page = unstored.page._replace(last=page.last, records=unstored.page.records + page.records)
+        elif self._may_deliver(page.shard):
+            self._unstored[page.shard] = _Unstored(page)
+
+    async def _deliver_batches(self, records: Sequence[Recorded]) -> bool:
+        """Delivers for one round, with a few events of each entity at a time. Returns True if events are left."""
+        until_s = self._now_s() + ROUND_S
+        queues = list(by_stream(records).values())
+        while queues and self._now_s() < until_s:
+            batch = [record for queue in queues for record in takewhile(self._begin, queue[:_IN_BATCH_MAX])]
+            try:
+                failures = await self._traced.take(None, batch)
+            except BaseException:
+                # An outage must not keep the shards from moving.
+                self._unstored.clear()
+                raise
+            for record in batch:
+                self._unstored[record.shard].note(record, failures)
+            queues = [queue for queue in queues if len(queue) > _IN_BATCH_MAX]
+            queues = [queue[_IN_BATCH_MAX:] for queue in queues if self._is_delivered(queue[_IN_BATCH_MAX - 1])]
+        return bool(queues)
+
+    def _is_delivered(self, record: Recorded) -> bool:
+        return record.position in self._unstored[record.shard].delivered
+
+    async def _deliver(self, record: Recorded) -> bool:
+        """Returns False if the entity's later events must wait."""
+        unstored = self._unstored.get(record.shard)
+        if unstored is None:
+            return False
+        if record.position in unstored.delivered:
+            return True
+        if not self._begin(record):
+            return False
+        failures = await self._traced.take(None, [record])
+        unstored.note(record, failures)
+        return not failures
+
+    def _begin(self, record: Recorded) -> bool:
+        """Moves the frontier if the event may begin. A halted shard gets one round to bring its cursor up to there."""
+        shard = record.shard
+        unstored = self._unstored[shard]
+        if self._may_deliver(shard):
+            unstored.frontier = max(unstored.frontier, record.position)
+            return True
+        return record.position < unstored.frontier and shard in self._halts and self._halted_s(shard) < ROUND_S
+
+    # -------------------------------------------------------------------------------------------------------- storing
+
+    async def _store_progress(self, batches: Mapping[int, Sorted]) -> None:
+        pages: list[Page] = []
+        failures: dict[str, FailedEvent] = {}
+        for shard, batch in batches.items():
+            page, stopped = self._cut(self._unstored[shard], batch)
+            if page.last != page.after:
+                pages.append(page)
+                failures |= {stream: each for stream, each in stopped.items() if _is_in(each, page)}
+            elif page == self._unstored[shard].page:
+                del self._unstored[shard]
+        if not pages:
+            return
+        async with self._progress.writing() as db:
+            moved = await self._move(db, pages)
+            records = [record for page in moved for record in page.records]
+            await forget_deleted(db, self._output, records)
+            # Meanwhile a dead letter may have been resolved, and another release may have started.
+            waiting = await self._letters.waiting(db)
+            failures = self._letters.sort(records, ()).foreign | failures
+            shards = {page.shard for page in moved}
+            new = [each for stream, each in failures.items() if each.record.shard in shards and stream not in waiting]
+            await self._letters.add(db, new)
+        self._moved(moved)
+        for page in pages:
+            unstored = self._unstored.pop(page.shard)
+            if page.shard in shards and page.last != unstored.page.last:
+                unstored.page = unstored.page._replace(
+                    after=page.last, records=unstored.page.records[len(page.records) :]
+                )
+                unstored.delivered = {each for each in unstored.delivered if each > page.last.position}
+                unstored.failures = {key: each for key, each in unstored.failures.items() if not _is_in(each, page)}
+                self._unstored[page.shard] = unstored
+
+    def _cut(self, unstored: _Unstored, batch: Sorted) -> tuple[Page, dict[str, FailedEvent]]:
+        """Returns the page that the cursor can pass, and each entity's first event that needs a letter then."""
+        shard = unstored.page.shard
+        stopped = batch.behind | unstored.failures
+        left = unstored.left(batch.wanted)
+        if not left:
+            return unstored.page, stopped
+        # The rest is read again, so that only the shards of slow entities stay in memory.
+        unstored.page = _until(unstored.page, max(unstored.frontier, left[0].position - 1))
+        running = self._calls.running_in(shard)
+        if running and self._halted_s(shard) > self._settings.stop_timeout_s:
+            for task in running:
+                task.cancel()
+        elif running or self._may_deliver(shard):
+            return _until(unstored.page, left[0].position - 1), stopped
+        return unstored.page, {record.stream: postponed(record) for record in reversed(left)} | stopped
+
+    # -------------------------------------------------------------------------------------------------------- letters
+
+    async def _retry_letters(self) -> None:
+        self._has_more_letters = True
+        while self._has_more_letters:
+            self._has_more_letters = False
+            await self._letters.retry(self._source.store, self._may_deliver, self._deliver_behind_letter)
+
+    async def _deliver_behind_letter(self, db: object, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
+        """Delivers the events of one entity for one round."""
+        until_s = self._now_s() + ROUND_S
+        time_slice = TimeSlice()
+        size = 1
+        if self._output.takes_batches:
+            size = _IN_BATCH_MAX
+        for first in range(0, len(records), size):
+            record = records[first]
+            await time_slice.next_item()
+            if self._now_s() > until_s or not self._may_deliver(record.shard):
+                self._has_more_letters = True
+                return {record.stream: postponed(record)}
+            failures = await self._output.take(None, records[first : first + size])
+            if failures:
+                return failures
+        return {}
+
+    async def _is_delivering(self, heads: Mapping[int, int]) -> bool:
+        for letter in self.health.letters:
+            if letter.state == "retry" and self.health.is_active:
+                found = await self._source.store.read_stream(letter.stream, after=letter.sequence - 1, limit=1)
+                if found and found[0].position <= heads.get(letter.shard, 0):
+                    return True
+        return False
+
+
+def _until(page: Page, position: int) -> Page:
+    """Returns the part of a page that ends with its last record up to a position."""
+    records = page.records[: bisect_right(page.records, position, key=lambda record: record.position)]
+    if not records:
+        return Page(page.shard, page.after, page.after, [])
+    return Page(page.shard, page.after, Cursor.at(records[-1]), records)
+
+
+def _is_in(failure: FailedEvent, page: Page) -> bool:
+    return failure.record.position <= page.last.position
