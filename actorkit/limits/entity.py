@@ -24,7 +24,7 @@ from actorkit.call_context import context, current_context
 from actorkit.errors import Rejected
 from actorkit.ids import NO_TRACE
 from actorkit.limits.overrides import EACH_KEY, KEY, Override, changes_rules, with_override
-from actorkit.limits.rules import DECLARED, Rule, Rules, grant_time_us, has_room, token_at_us
+from actorkit.limits.rules import DECLARED, Rule, Rules, grant_time_us, has_room, late_turn_us, token_at_us
 from actorkit.limits.tickets import (
     LIMIT_TYPE,
     Admitted,
@@ -153,6 +153,25 @@ class LimitEntity(
             )
         self._release(ticket, turns)
         self._conclude(rules, turns)
+
+    @command
+    def reschedule(self, id: int, late_us: int) -> int:
+        """Give a holder whose step is late a new turn at the rates, ahead of the queue. Return the wait for it."""
+        state, now_us = self.state, self.context.now_us
+        ticket = state.holders.get(id)
+        if ticket is None or id in state.expiring:
+            return 0
+        # The steps of one block share a turn, and so does a step that moves again before its turn.
+        late_us = min(late_us, now_us - ticket.since_us)
+        before = state.full_us, state.keys[ticket.key].full_us
+        total_us, total_full_us = late_turn_us(state.rule(), before[0], late_us, now_us)
+        key_us, key_full_us = late_turn_us(state.rule(ticket.key), before[1], late_us, now_us)
+        if (total_full_us, key_full_us) != before:
+            rules, turns = self._prepare()
+            ticket = msgspec.structs.replace(ticket, since_us=max(total_us, key_us))
+            self.emit(Released(id), Admitted(ticket, (total_full_us, key_full_us)))
+            self._conclude(rules, turns)
+        return max(ticket.since_us - now_us, 0)
 
     @command
     def run_ended(self, run: str, seed: int) -> None:

@@ -14,7 +14,7 @@ from actorkit.ids import PersistenceId
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import Rules
 from actorkit.limits.tickets import LIMIT_TYPE, signal_name
-from actorkit.persistence.calls import Call
+from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
@@ -178,6 +178,10 @@ class Permit:
         if self._context is not None and self not in self._tickets.permits.suspended:
             self._tickets.permits.suspended.add(self)
             self._context.copy().run(execution.loop.clean_up, self._acquire_again())
+
+    def reschedule(self, target: CallTarget, late_us: int) -> Call[int]:
+        """Implements ``late_steps.Scope``. The call is no step, so it leaves no trace in the run's history."""
+        return Call(target, self._limit, _HANDLERS[LimitEntity.reschedule.stored_name], (self._id, late_us))
 
     async def _acquire_again(self) -> None:
         if self in self._tickets.open:

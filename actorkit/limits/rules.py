@@ -86,6 +86,17 @@ def after_grant_us(rule: Rule, full_us: int, at_us: int) -> int:
     return 0 if rule.per_second is None else max(full_us, at_us) + gap_us(rule)
 
 
+def late_turn_us(rule: Rule, full_us: int, late_us: int, now_us: int) -> tuple[int, int]:
+    """The time at which a permit may be used that is ``late_us`` behind its turn, and the new ``full_us``.
+
+    The permit takes a second token if the bucket has gained one meanwhile. That token may lie in the future.
+    """
+    if rule.per_second is None or late_us < gap_us(rule):
+        return now_us, full_us
+    at_us = max(token_at_us(rule, full_us), now_us)
+    return at_us, after_grant_us(rule, full_us, at_us)
+
+
 def grant_time_us(rules: Rules, total_full_us: int, key_full_us: int, since_us: int, now_us: int) -> int:
     """The time to record for the grant of a ticket that has waited from ``since_us`` on."""
     token_us = max(token_at_us(rules.total, total_full_us), token_at_us(rules.each_key, key_full_us))

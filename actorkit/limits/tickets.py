@@ -72,9 +72,11 @@ class Queued(Event):
 
 
 class Admitted(Event):
-    """A ticket got its permit without waiting."""
+    """A ticket got its permit without waiting, or a holder got a new turn at the rates."""
 
     ticket: Ticket
+    buckets: tuple[int, int] | None = added(default=None)
+    """After a new turn, the ``full_us`` of the total and of the ticket's key."""
 
 
 class Granted(Event):
@@ -204,6 +206,9 @@ class LimitState(State):
         self._in_kept_place(event.ticket)
         self._hold(event.ticket)
         self.unobserved[event.ticket.id] = None
+        if event.buckets is not None:
+            self.full_us = event.buckets[0]
+            self.keys[event.ticket.key].full_us = event.buckets[1]
 
     @applies(Granted)
     def grant(self, event: Granted) -> None:

@@ -68,6 +68,12 @@ async def restarted(actor_system, system, *entities, down_s=0, **options):
     return await actor_system(*entities, journal=system.store, **options)
 
 
+async def crashed(actor_system, system):
+    """Like `restarted`, but the runs store nothing more, as if their process had died."""
+    system.runner.drop()
+    return await restarted(actor_system, system)
+
+
 def assert_names(text: str, *names: str) -> None:
     """Assert that a message contains each of these names, in this order."""
     assert re.search(".*".join(map(re.escape, names)), text, re.DOTALL), f"{text!r} does not name {names}"

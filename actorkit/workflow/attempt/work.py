@@ -124,6 +124,7 @@ class Step(Generic[T]):
 
     __slots__ = (
         "asked_at",
+        "asked_us",
         "branch",
         "committed",
         "compensates",
@@ -186,6 +187,8 @@ class Step(Generic[T]):
         """The number of outcomes that have to be stored before the step begins."""
         self.asked_at = 0
         """The number of outcomes that had been delivered when the workflow function requested the step."""
+        self.asked_us = 0
+        """The wall-clock time from which the step could have started."""
         self.committed = False
         """True if the step was requested after ``run.commit()``, and so starts only once that commit is stored."""
         self.is_needed = False

@@ -13,6 +13,8 @@ from typing import Final, Protocol
 
 import structlog
 
+from actorkit._util.clock import Clock
+
 _log = structlog.get_logger("actorkit.workflow")
 
 _STORE_S: Final = 2.0
@@ -51,12 +53,18 @@ class _Departure:
 class Grace:
     """Tracks the grace periods of the shards that this node is handing off, or of all shards when it stops."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, period_s: float) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, period_s: float) -> None:
         self._loop = loop
+        self._clock = clock
         self._period_s = period_s
         self.runs: dict[int, dict[RunSteps, None]] = {}
         """The ``StepDispatcher`` of each run in memory, by shard. Each dispatcher adds and removes itself."""
         self.leaving: dict[int, _Departure] = {}
+        self.resumed_us: dict[int, int] = {}
+        """The wall-clock time since which each shard starts steps on this node without a break."""
+
+    def note_resumed(self, shard: int) -> None:
+        self.resumed_us[shard] = self._clock.wall_us()
 
     def is_over(self, shard: int) -> bool:
         """Return True if the shard's running steps no longer keep it on this node.
@@ -88,6 +96,7 @@ class Grace:
     def call_off(self, shard: int) -> None:
         """End the grace period of a shard that has left, or that stays on this node after all."""
         if self.leaving.pop(shard, None) is not None:
+            self.note_resumed(shard)
             for run in list(self.runs.get(shard, ())):
                 run.start_deferred()
 

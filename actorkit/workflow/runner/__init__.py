@@ -6,4 +6,5 @@
 - The dispatcher has an ``open_step`` for each unfinished step: an ``entity_step``, a ``pooled_step``, a ``local_step``
   or a ``run_wait``. The last two share ``task_step``. ``child_cancel`` is the entity step that cancels a child run.
 - ``retry_delays`` times the next attempt, and ``claims`` connects a step to a transaction of ``actorkit.sql``.
+  ``late_steps`` keeps the steps that a deploy has delayed within the rates of their limits.
 """

@@ -28,6 +28,7 @@ from actorkit.workflow.function.rewound import AfterRewind
 from actorkit.workflow.function.signals import Signals
 from actorkit.workflow.model.answers import request_id
 from actorkit.workflow.model.outcomes import StepOutcome, encode_checked_rejection
+from actorkit.workflow.model.queueing import is_permit
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.replaying.defects import Suspects
 from actorkit.workflow.runner.step_dispatcher import StepDispatcher
@@ -110,6 +111,11 @@ class Delivery:
                 execution.deliver(delivery[0])
             except NonDeterminismError as error:
                 execution.ending = Failed(error)
+            signal = delivery[1]
+            if signal is not None and signal.at_us and is_permit(signal.name):
+                # The grant may have waited for this node. See ``late_steps``.
+                for step in execution.newly_asked:
+                    step.asked_us = signal.at_us
 
     def _turns_away(self, execution: FunctionExecution, outcome: StepOutcome, signal: PendingSignal | None) -> bool:
         """Reject a request that does not match its class on this node. Delivering it would hold the run."""

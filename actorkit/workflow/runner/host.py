@@ -121,7 +121,7 @@ class RunHost:
             dependencies=Dependencies({**overrides, step_region: region}, threads, settings.open_timeout_s),
             threads=threads,
             cohorts=Cohorts(self.loop),
-            grace=Grace(self.loop, settings.stop_timeout_s),
+            grace=Grace(self.loop, region.services.clock, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),
             stopping=Stopping(workers, self._tasks.begin),
             workers=workers,
@@ -246,6 +246,7 @@ class RunHost:
 
     def _served(self, shard: Shard) -> None:
         """Look for unfinished runs in a shard that this node has acquired."""
+        self.services.grace.note_resumed(shard.number)
         for coordinator in list(self._coordinators.values()):
             if coordinator.shard is shard:
                 # The epoch was raised, and ``_committed`` is never called for appends that were in doubt.

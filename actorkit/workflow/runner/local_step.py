@@ -72,10 +72,14 @@ class LocalStep(TaskStep):
         if self.slots is None or self.is_stopped or not (self.task is None or self.cancel()):
             return False
         self.is_interrupted = True
-        if (self.is_recorded and self.limit is None) or self.newest_progress != self.saved_progress:
-            self.dispatcher.saver.add_attempts(self.record(running=self.limit is not None))
-            self.dispatcher.has_results = True
+        self._record_as_stopped()
         return True
+
+    def _record_as_stopped(self) -> None:
+        """Tell the shard's next owner that no attempt is under way, so that it counts no crash."""
+        self.is_recorded = True
+        self.dispatcher.saver.add_attempts(self.record(running=False))
+        self.dispatcher.has_results = True
 
     # ------------------------------------------------------------------------------------------- counts and progress
 
@@ -154,6 +158,9 @@ class LocalStep(TaskStep):
         if dispatcher.is_paused or shard in services.grace.leaving:
             self._release()
             dispatcher.deferred.append(self)
+            if not (dispatcher.is_paused or self.is_recorded):
+                self._record_as_stopped()
+                dispatcher.flush()
             return False
         has_lease = dispatcher.shard.lease_is_valid()
         may_start = has_lease or dispatcher.shard.may_start_steps()

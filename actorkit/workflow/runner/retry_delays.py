@@ -29,6 +29,7 @@ def plan_retry(services: RunServices, pending: OpenStep, asked_s: float | None) 
 
 def wait_until_due(services: RunServices, pending: OpenStep, wake: Callable[[OpenStep], None]) -> bool:
     """Set the step's timer and return True if ``due_us`` is still ahead. ``wake`` has to ask again."""
+    pending.step.asked_us = pending.due_us
     left_s = (pending.due_us - services.clock.wall_us()) / 1e6
     if left_s > 0:
         pending.attempt = pending.spent

@@ -28,6 +28,7 @@ from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.child_cancel import ChildCancel
 from actorkit.workflow.runner.entity_step import EntityStep
+from actorkit.workflow.runner.late_steps import is_late, start_within_rates
 from actorkit.workflow.runner.local_step import LocalStep
 from actorkit.workflow.runner.open_step import ABANDONED, OpenStep
 from actorkit.workflow.runner.pooled_step import PooledStep
@@ -469,6 +470,8 @@ class StepDispatcher:
         pending.attempt, pending.is_exhausted = pending.spent + 1, False
         if self.is_paused and not pending.may_run_elsewhere and not (self.keeps_places and pending.only_queues):
             self.deferred.append(pending)
+        elif pending.step.scopes and is_late(pending):
+            self.services.begin_task(start_within_rates(pending))
         else:
             pending.start()
 

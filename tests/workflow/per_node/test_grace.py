@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Rejected, Run, StepFailed, SystemSettings, publish, step, workflow
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
-from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow
+from tests.workflow.kit import act, crashed, effects, no_effects, restarted, settings, slow
 
 pytestmark = pytest.mark.thorough
 
@@ -102,6 +102,49 @@ async def test_what_a_step_returns_after_it_was_cut_off_is_discarded(actor_syste
     run = (await restarted(actor_system, system)).get(ending, "r")
     assert await run.result() == "whole"
     assert [part.value async for part in run.parts()] == [2]
+
+
+@step(name="grace-export", attempts=1)
+async def export(name: str) -> str:
+    effects.append(name)
+    await asyncio.sleep(100)
+    return name
+
+
+@workflow(name="grace-exporting")
+async def exporting(run: Run) -> str:
+    await slow("prepared", 3)
+    return await export(run.id)
+
+
+@pytest.mark.verifies("P8")
+@pytest.mark.parametrize(("stops", "starts"), [(1, 2), (5, 6)])
+async def test_clean_stops_use_up_no_attempt_and_leave_the_first_crash_free(actor_system, stops, starts):
+    """The first stop defers the step, and the others interrupt it."""
+    system = await actor_system()
+    await system.get(exporting, "r").start()
+    for _ in range(stops):
+        await asyncio.sleep(1)
+        system = await restarted(actor_system, system)
+    await asyncio.sleep(1)
+    system = await crashed(actor_system, system)
+    assert await system.get(exporting, "r").result() == "r"
+    assert effects == ["prepared", *["r"] * starts]
+
+
+@pytest.mark.verifies("P8")
+async def test_joins_and_leaves_use_up_no_attempt(simulated_cluster):
+    cluster = await simulated_cluster(export.job.runs, nodes=2)
+    jobs = [cluster.get(export, str(number)) for number in range(12)]
+    for job in jobs:
+        await job.start("export")
+    for node in cluster.world.nodes * 2:
+        await asyncio.sleep(15)
+        node.leave()
+        await until(lambda node=node: not node.up)
+        await until(lambda node=node: node.up)
+    assert [await job.result() for job in jobs] == ["export"] * 12
+    assert len(effects) > 3 * 12
 
 
 async def test_a_system_without_running_steps_stops_at_once(actor_system):

@@ -14,7 +14,7 @@ from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.support.tiers import slow_after
-from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, settings
+from tests.workflow.kit import Approval, act, assert_names, crashed, effects, no_effects, reaches, restarted, settings
 
 pytestmark = pytest.mark.thorough
 
@@ -185,15 +185,15 @@ async def test_the_first_interruption_is_free_however_the_history_began(actor_sy
     else:
         await run.start(how == "again")
     await asyncio.sleep(5)
-    system = await restarted(actor_system, system)
+    system = await crashed(actor_system, system)
     await reaches(system.get(limited, "b" if how == "fork" else "a"), "done")
     assert effects == ["once"] * 2
 
 
 @pytest.mark.parametrize("how", ["resume", "deploy"])
 @pytest.mark.parametrize("prepares", [False, True])
-@pytest.mark.parametrize(("restarts", "phase"), [(1, "done"), (2, "held")])
-async def test_a_hold_for_a_bug_is_no_interruption(actor_system, how, prepares, restarts, phase):
+@pytest.mark.parametrize(("crashes", "phase"), [(1, "done"), (2, "held")])
+async def test_a_hold_for_a_bug_is_no_interruption(actor_system, how, prepares, crashes, phase):
     system = await actor_system()
     effects.append("early bug")
     await system.get(limited, "a").start(prepares=prepares)
@@ -203,9 +203,9 @@ async def test_a_hold_for_a_bug_is_no_interruption(actor_system, how, prepares, 
         await system.get(limited, "a").resume()
     else:
         system = await restarted(actor_system, system)
-    for _ in range(restarts):
+    for _ in range(crashes):
         await asyncio.sleep(5)
-        system = await restarted(actor_system, system)
+        system = await crashed(actor_system, system)
     await asyncio.sleep(200)
     assert (await system.get(limited, "a").status()).phase == phase
     assert effects == ["once"] * 2
@@ -218,7 +218,7 @@ async def test_a_hold_in_a_replay_hides_no_interruption(actor_system, prepares, 
     await system.get(limited, "a").start(prepares=prepares)
     await asyncio.sleep(5)
     effects.append("early bug")
-    system = await restarted(actor_system, system)
+    system = await crashed(actor_system, system)
     await reaches(system.get(limited, "a"), "held")
     for _ in range(resumes):
         await system.get(limited, "a").resume()
@@ -226,7 +226,7 @@ async def test_a_hold_in_a_replay_hides_no_interruption(actor_system, prepares, 
     effects.remove("early bug")
     await system.get(limited, "a").resume()
     await asyncio.sleep(5)
-    system = await restarted(actor_system, system)
+    system = await crashed(actor_system, system)
     await asyncio.sleep(200)
     assert effects.count("once") == 2
     assert (await system.get(limited, "a").status()).phase == "held"

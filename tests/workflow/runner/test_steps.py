@@ -8,7 +8,18 @@ import pytest
 
 from actorkit import Rejected, Run, RunCancelled, StepFailed, step, workflow
 from actorkit.testing import ActorSystems
-from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, settings, slow, take_back
+from tests.workflow.kit import (
+    act,
+    assert_names,
+    crashed,
+    effects,
+    no_effects,
+    reaches,
+    restarted,
+    settings,
+    slow,
+    take_back,
+)
 
 __all__ = ["no_effects"]
 
@@ -83,12 +94,12 @@ async def test_a_result_that_is_nested_too_deeply_holds_the_run(actor_system):
     assert "cannot be stored" in (await reaches(run, "held")).why
 
 
-async def test_attempts_count_across_restarts_and_one_interruption_is_free(actor_system):
+async def test_attempts_count_across_crashes_and_one_interruption_is_free(actor_system):
     system = await actor_system()
     await system.get(odd_run, "r").start("hangs")
     for _ in range(6):
         await asyncio.sleep(10)
-        system = await restarted(actor_system, system)
+        system = await crashed(actor_system, system)
     with pytest.raises(StepFailed, match="interrupted 4 times"):
         await system.get(odd_run, "r").result()
     assert effects == ["hangs"] * 4

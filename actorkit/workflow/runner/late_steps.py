@@ -1,0 +1,57 @@
+"""Keeps the steps that a deploy has delayed or interrupted within the rates of their limits.
+
+A limit goes on granting while a shard leaves its node and starts no step. After ten seconds at five a second, the next
+owner would start fifty steps at once. So a step that was requested before its shard resumed asks for a new turn first.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol, cast
+
+import structlog
+
+from actorkit.errors import CallError, Overloaded
+from actorkit.persistence.calls import Call, CallTarget
+from actorkit.workflow.attempt.work import FunctionCall
+from actorkit.workflow.runner.open_step import OpenStep
+
+_log = structlog.get_logger("actorkit.workflow")
+
+
+class Scope(Protocol):
+    """A block under a limit, as in ``Step.scopes``."""
+
+    def reschedule(self, target: CallTarget, late_us: int) -> Call[int]:
+        """Return a call that takes a new turn if one is needed, and replies with the microseconds until then."""
+        ...
+
+
+def is_late(pending: OpenStep) -> bool:
+    """Return True if the step has an effect, and was requested before its shard resumed on this node."""
+    dispatcher = pending.dispatcher
+    if pending.step.asked_us >= dispatcher.services.grace.resumed_us.get(dispatcher.fence[0], 0):
+        return False
+    return isinstance(pending.step.work, Call | FunctionCall) and not pending.may_run_elsewhere
+
+
+async def start_within_rates(pending: OpenStep) -> None:
+    """Ask the limits around a late step for a turn, and start the step then."""
+    dispatcher, step = pending.dispatcher, pending.step
+    services = dispatcher.services
+    now_us = services.clock.wall_us()
+    asked_us = max(now_us, services.grace.resumed_us[dispatcher.fence[0]])
+    wait_s = 0.0
+    for scope in cast("tuple[Scope, ...]", step.scopes):
+        try:
+            wait_us = await services.region.begin(scope.reschedule(services.region, now_us - step.asked_us))
+            wait_s = max(wait_s, wait_us / 1e6)
+        except Overloaded as error:
+            # The step stays late, and asks again.
+            asked_us = step.asked_us
+            wait_s = max(wait_s, error.retry_after_s)
+        except CallError as error:
+            # The step has its permit, so it does not wait for the end of an outage, or for a newer owner of the limit.
+            _log.warning("workflow.rate_unchecked", run=dispatcher.stream, step=step.key, why=str(error))
+    step.asked_us = asked_us
+    if not pending.is_stopped:
+        dispatcher.start_later(pending, wait_s)
