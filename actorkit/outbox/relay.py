@@ -20,6 +20,7 @@ dead-lettered, and does not block its channel.
 are deleted; see ``actorkit.journal.partitioned.messages``.
 
 **Sharded actors** run their reminders at least once, and remove them themselves; see ``actorkit.sharded.reminders``.
+Their commands may take long, so they have a ``deliveries_max`` of their own, and a queue behind it.
 
 Log events and task names call the relay the *courier*.
 """
@@ -27,7 +28,7 @@ Log events and task names call the relay the *courier*.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -125,6 +126,8 @@ _ACTOR_TRIES_MAX: Final = 16
 """A sharded actor's reminder is dead-lettered when its command has failed this often, by default after 4 hours."""
 _ACTOR_UNAVAILABLE_TRIES: Final = 4
 """Only so many of those tries are spent on an unavailable actor."""
+_ACTOR_REMINDERS_MAX: Final = 100_000
+"""The due reminders of sharded actors that the relay reads past, to find other rows. Further ones take up its room."""
 
 
 class Relay:
@@ -160,6 +163,11 @@ class Relay:
         """The deliveries of messages that will start in the next iteration of the event loop."""
         self._unfired: OrderedDict[Key, Due] = OrderedDict()
         """The deliveries of reminders that wait for a slice, oldest first."""
+        self._of_actors: dict[Key, int] = {}
+        """The deliveries in progress that go to sharded actors, each with its shard."""
+        self._unrung: deque[tuple[Due, StoredReminder]] = deque()
+        """Those of them that wait until fewer than ``deliveries_max`` are ``_ringing``."""
+        self._ringing = 0
         self._is_firing = False
         self._last_queued: Call[Any] | None = None
         """The last delivery of the latest slice that reached ``_SLICE_QUEUED``."""
@@ -278,16 +286,19 @@ class Relay:
             self._during_read[key] = what
 
     @property
+    def _counted(self) -> int:
+        return len(self._in_progress) - min(len(self._of_actors), _ACTOR_REMINDERS_MAX)
+
+    @property
     def _room(self) -> int:
         """The number of further deliveries that may be started."""
         is_heavy = self._in_progress_bytes >= _IN_PROGRESS_MAX_BYTES
-        return 0 if is_heavy else self._settings.deliveries_max - len(self._in_progress)
+        return 0 if is_heavy else self._settings.deliveries_max - self._counted
 
     @property
     def _is_half_free(self) -> bool:
         return (
-            2 * len(self._in_progress) < self._settings.deliveries_max
-            and 2 * self._in_progress_bytes < _IN_PROGRESS_MAX_BYTES
+            2 * self._counted < self._settings.deliveries_max and 2 * self._in_progress_bytes < _IN_PROGRESS_MAX_BYTES
         )
 
     def check_channel(self, shard: int, sender: str, receiver: str) -> None:
@@ -361,7 +372,7 @@ class Relay:
                     next_us[shard] = _NEVER_US
                 self._during_read.clear()
                 page = await parts_of(self._store).outbox.read_due(
-                    shards, until_us=now_us, limit=room, skip=set(self._in_progress)
+                    shards, until_us=now_us, limit=room, skip=self._in_progress_in(set(shards))
                 )
                 for shard in shards:
                     next_us[shard] = min(next_us[shard], page.next_us.get(shard, _NEVER_US))
@@ -387,6 +398,10 @@ class Relay:
         if not self._is_full:
             # Consider only the served shards. The others are delivered by their new owners.
             self._wake_at(min((next_us[shard] for shard in served), default=_NEVER_US))
+
+    def _in_progress_in(self, shards: set[int]) -> set[Key]:
+        """Return the deliveries that a read of these shards must skip. Each makes the read slower."""
+        return {key for key in self._in_progress if key not in self._of_actors or self._of_actors[key] in shards}
 
     # ------------------------------------------------------------------------------------------------------- delivery
 
@@ -515,6 +530,21 @@ class Relay:
             again = Reminder(f"dead letter {abs(number)}", self._clock.wall_us(), data)
             self._append(due, settles=Settlement(due.stream, number), reminders=(again,))
             return
+        self._of_actors[key] = due.shard
+        self._unrung.append((due, reminder))
+        self._ring_waiting()
+        self._read_if_half_free()
+
+    def _ring_waiting(self) -> None:
+        while self._unrung and self._ringing < self._settings.deliveries_max:
+            due, reminder = self._unrung.popleft()
+            if self._region.shards[due.shard].direct:
+                self._call_actor(due, reminder)
+            else:
+                self._end_delivery(due, may_have_more=True)
+
+    def _call_actor(self, due: Due, reminder: StoredReminder) -> None:
+        number, data = due.calls[0]
         keeper = PersistenceId.parse(due.stream)
         pid = PersistenceId(keeper.type.removesuffix(".state"), keeper.id)
         handler = self._region.actors.handler(pid.type, RING_NAME)
@@ -522,15 +552,18 @@ class Relay:
         # By default this is a handler's limit. An earlier retry would queue behind the command, and miss its outcome.
         call.deadline_s = 2 * self._settings.delivery_deadline_s
         call.trace = Trace(reminder.correlation, reminder.causation, reminder.trace_parent, reminder.origin)
-        self._calls[key] = call
+        self._calls[due.stream, due.name, False] = call
+        self._ringing += 1
         self._region.begin(call).add_done_callback(partial(self._rung, due, reminder.tries))
 
     def _rung(self, due: Due, tries: int, future: asyncio.Future[str]) -> None:
+        self._ringing -= 1
         if future.cancelled():
             return
         error = future.exception()
         if self._closed:
             return
+        self._ring_waiting()
         actor = str(self._calls.pop((due.stream, due.name, False)).pid)
         if error is None and future.result():
             error = Unavailable(actor, future.result())
@@ -667,7 +700,11 @@ class Relay:
         """Remove an ended delivery from those in progress, and schedule a read if more rows may be due."""
         if self._in_progress.pop((due.stream, due.name, due.lane), 0) or may_have_more:
             self._schedule(due.shard, 0)
+        self._of_actors.pop((due.stream, due.name, due.lane), None)
         self._in_progress_bytes -= _size_bytes(due)
+        self._read_if_half_free()
+
+    def _read_if_half_free(self) -> None:
         if self._is_full and self._is_half_free:
             self._is_full = False
             self._wake_at(0)

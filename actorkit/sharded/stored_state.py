@@ -291,6 +291,19 @@ class StoredState:
         if change.name == self.ringing:
             self.ringing = None
 
+    def warn_if_put_off(self, name: str, delay_s: float) -> None:
+        """Warn once if ``started`` sets a reminder of a stored actor for a time by which it may have started again."""
+        home = self._instance.home
+        if home.turn is None or home.turn.kind is not TurnKind.STARTED or not self.exists:
+            return
+        if delay_s > home.type.idle_s and home.pid.type not in home.shared.warned_of_reminders:
+            home.shared.warned_of_reminders.add(home.pid.type)
+            hint = (
+                "Each start replaces this reminder, so it never runs while calls keep starting the actor. Keep its "
+                "time in the state, and pass that as at=. To put it off on purpose, pass at= with a new time."
+            )
+            _log.warning("sharded.reminder_put_off", actor=str(home.pid), reminder=name, hint=hint)
+
     def _displaces_delivery(self, change: Reminder) -> bool:
         """A reminder that each start puts off would wake its actor again and again, and never run."""
         home = self._instance.home

@@ -6,9 +6,10 @@ from operator import methodcaller
 from random import Random
 
 import pytest
+from structlog.testing import capture_logs
 
 import actorkit
-from actorkit import ActorSystem, CallError, Rejected, ShardedActor, SystemSettings, command
+from actorkit import ActorSystem, CallError, Rejected, ShardedActor, State, StateActor, SystemSettings, command, query
 from actorkit.errors import ActorFailed
 from actorkit.journal.memory import MemoryJournal
 from actorkit.queries.messages import pending_calls, rejected_messages
@@ -324,3 +325,73 @@ async def test_under_faults_each_saved_reminder_runs_and_no_cancelled_one(simula
         await asyncio.sleep(random.uniform(0.5, 7))
         await cluster.heal()
     await setters
+
+
+def put_off(logs):
+    return [each["reminder"] for each in logs if each["event"] == "sharded.reminder_put_off"]
+
+
+@pytest.mark.parametrize(("delay_s", "warned", "items"), [(3 * IDLE_S, ["a"], []), (IDLE_S / 2, [], [1, 1, 1])])
+async def test_a_reminder_that_each_start_puts_off_is_reported_once(system, delay_s, warned, items):
+    hooks["started"] = lambda actor: actor.remind("a", actor.add(1), after=timedelta(seconds=delay_s))
+    room = system.get(Room, "r")
+    with capture_logs() as logs:
+        await room.read()
+        for _ in range(3):
+            found = await items_after(2 * IDLE_S, room)
+    assert found == items
+    assert put_off(logs) == warned
+
+
+async def test_a_reminder_with_a_fixed_time_fires_although_calls_keep_starting_the_actor(system):
+    def started(actor):
+        if not actor.state.title:
+            due = datetime.fromtimestamp(actor.clock.wall_us() / 1e6 + 3 * IDLE_S, UTC)
+            actor.state.title = due.isoformat()
+            actor.remind("a", actor.add(1), at=due)
+
+    hooks["started"] = started
+    room = system.get(Room, "r")
+    with capture_logs() as logs:
+        await room.read()
+        assert await items_after(2 * IDLE_S, room) == []
+        assert await items_after(2 * IDLE_S, room) == [1]
+    assert put_off(logs) == []
+
+
+class Hold(State):
+    has_expired: bool = False
+
+
+class HeldSeat(StateActor[Hold]):
+    @command
+    def hold(self) -> None:
+        self.remind("expire", self.expire(), after=SOON)
+
+    @command
+    def expire(self) -> None:
+        self.state.has_expired = True
+
+    @query
+    def has_expired(self) -> bool:
+        return self.state.has_expired
+
+
+async def test_slow_reminders_have_a_limit_of_their_own_and_delay_no_entity():
+    async def ring(actor):
+        begun.append(actor.entity_id)
+        await asyncio.sleep(10)
+
+    begun = []
+    hooks.update(set=remind_of_hook, ring=ring)
+    settings = SystemSettings(sharding=ShardingSettings(deliveries_max=4))
+    async with ActorSystem(shards=2, clock=LoopClock(), settings=settings) as system:
+        await asyncio.gather(*(system.get(Room, str(number)).do("set") for number in range(20)))
+        await asyncio.sleep(2)
+        await system.get(HeldSeat, "12a").hold()
+        await asyncio.sleep(1.5)
+        assert await system.get(HeldSeat, "12a").has_expired()
+        assert len(begun) == 4
+        await asyncio.sleep(60)
+        assert sorted(map(int, begun)) == list(range(20))
+        assert system.relay.under_way == 0
