@@ -66,7 +66,10 @@ def variable_of(key: Key) -> str:
 class Config:
     """The values of the file, and of the environment, which overrides them one by one."""
 
-    def __init__(self, entries: Mapping[Key, Given], environment: Mapping[str, str] = os.environ) -> None:
+    def __init__(
+        self, entries: Mapping[Key, Given], environment: Mapping[str, str] = os.environ, file: Path | None = None
+    ) -> None:
+        self.file = file
         self.entries = entries
         self.environment = environment
 
@@ -312,7 +315,7 @@ def load(file: str | None, max_bytes: int = FILE_MAX_BYTES) -> Config:
     file = as_meant(file or "")
     if not file:
         return Config({})
-    return Config(read_entries(Path(file), max_bytes))
+    return Config(read_entries(Path(file), max_bytes), file=Path(file))
 
 
 def use(context: click.Context, config: Config) -> None:

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import traceback
 from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import cast
 
 import click
+import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.config import current_config, current_password
+from actorkit.cli.config import Config, current_config, current_password
+from actorkit.cli.config_file import ConfigError, read_entries
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, table_of
 from actorkit.cli.user_code import module_name
 from actorkit.diff.comparing import Comparison, Report
+from actorkit.diff.messages import Load
 from actorkit.diff.reading import open_for_reading
 from actorkit.diff.revision import revision
 from actorkit.errors import ActorkitError
@@ -32,8 +38,8 @@ class _NotCompared(click.ClickException):
     "modules",
     metavar="MODULE",
     multiple=True,
-    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names and "
-    "that lie in the revision.",
+    help="A module with entity classes or workflows. May be repeated. By default, the `modules` in each revision's "
+    "copy of the --config file, or else those that the journal names and that lie in the revision.",
 )
 @click.option("--type", "types", metavar="NAME", multiple=True, help="Compare only this entity type or workflow.")
 @click.option(
@@ -72,8 +78,8 @@ def diff(
         async with AsyncExitStack() as opened:
             store = await open_for_reading(journal, password)
             opened.push_async_callback(store.close)
-            old = await opened.enter_async_context(revision(before, journal, names, timeout_s, password))
-            new = await opened.enter_async_context(revision(after, journal, names, timeout_s, password))
+            old = await opened.enter_async_context(revision(before, journal, names, timeout_s, password, _configured))
+            new = await opened.enter_async_context(revision(after, journal, names, timeout_s, password, _configured))
             with progress_shown() as bars:
                 return await Comparison(store, old, new, types=types, ignored=ignore, limit=limit, progress=bars).run()
 
@@ -94,6 +100,29 @@ def diff(
         _print(report)
     if report.has_findings:
         raise SystemExit(1)
+
+
+def _configured(load: Load) -> Load:
+    """Add the modules that the revision's copy of the file names. If it has no copy, the given file counts."""
+    config = current_config()
+    if config.file is not None:
+        copy = Path(os.path.normpath(Path(load.directory, os.path.relpath(config.file))))
+        if copy.is_relative_to(load.root) and copy.is_file():
+            config = Config(read_entries(copy))
+    modules = [module_name(each) for each in _listed(config, "modules")]
+    projections = [module_name(each.partition(":")[0]) for each in _listed(config, "projections")]
+    return msgspec.structs.replace(load, modules=load.modules or modules, projections=projections)
+
+
+def _listed(config: Config, key: str) -> list[str]:
+    given = config.entries.get(("node", key)) or config.entries.get((key,))
+    if given is None:
+        return []
+    if isinstance(given.value, str):
+        return [given.value]
+    if not isinstance(given.value, list):
+        raise ConfigError(f"{given.place} must be a list of texts in quotes.")
+    return [str(each) for each in cast("list[object]", given.value)]
 
 
 def _password(url: str) -> str:

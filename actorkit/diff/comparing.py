@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.diff.common_fields import CommonFields
-from actorkit.diff.messages import Fold, Folded, Replay
+from actorkit.diff.messages import Fold, Folded, Loaded, Replay
 from actorkit.diff.revision import Revision
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
@@ -25,7 +25,7 @@ from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.recovery import recover
 from actorkit.queries.changes import changes
-from actorkit.serialization.call_schemas import conflicts, unsent_fields
+from actorkit.serialization.call_schemas import ValueSchema, conflicts, new_parameters, unsent_fields
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.sharding.interfaces import TWO_STEPS
 from actorkit.workflow.model.messages import HistorySummary, summary_of
@@ -144,7 +144,9 @@ class Comparison:
             else:
                 await self._compare_entities(type, streams[type])
         self._compare_calls()
+        self._note_new_calls()
         self._compare_views()
+        self._compare_sinks()
         return report
 
     def _is_selected(self, name: str) -> bool:
@@ -170,6 +172,44 @@ class Comparison:
         removed = sorted(filter(self._is_selected, old.calls.keys() - new.calls.keys()))
         if removed:
             self._report.notes.append(f"Removed, so calls from the old release would fail: {', '.join(removed)}.")
+
+    def _note_new_calls(self) -> None:
+        old = self._parameters_in(self._before.code)
+        new = self._parameters_in(self._after.code)
+        added = sorted(new.keys() - old.keys())
+        for name in sorted(new.keys() & old.keys()):
+            added += [f"{name}({each}=...)" for each in new_parameters(old[name], new[name])]
+        if added:
+            self._report.notes.append(
+                f"New, so old nodes would refuse calls or hold runs that use them: {', '.join(added)}. "
+                "Use them only once all nodes run the new release."
+            )
+
+    def _parameters_in(self, code: Loaded) -> dict[str, ValueSchema]:
+        """Return the parameters of the selected methods and workflows."""
+        found = {name: schemas[0] for name, schemas in code.interface.calls.items() if self._is_selected(name)}
+        return found | {name: schema for name, schema in code.workflows.items() if self._is_selected(f"{name}.")}
+
+    def _compare_sinks(self) -> None:
+        old = self._before.code
+        new = self._after.code
+        self._report.notes.extend(dict.fromkeys([*old.notes, *new.notes]))
+        if self._types:
+            return
+        gone = sorted(old.sinks.keys() - new.sinks.keys() - self._ignored)
+        for name in sorted(new.sinks.keys() - old.sinks.keys() - self._ignored):
+            sink = new.sinks[name]
+            for former in gone:
+                if sink.events & old.sinks[former].events:
+                    harm = f"never delivers the pending events and dead letters of {former}"
+                    if sink.everything:
+                        harm = "delivers the whole history again"
+                    text = f"The sink {former} is replaced by {name}, which {harm}. "
+                    text += f'To continue where {former} is, declare it with name="{former}".'
+                    if sink.has_own_name:
+                        self._report.notes.append(text)
+                    else:
+                        self._report.problems.append(f"{text} If you want a new sink, pass --ignore {name}.")
 
     def _compare_views(self) -> None:
         for name, old in self._before.code.views.items():

@@ -30,12 +30,21 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
     """If empty, those that the journal names."""
     password: str = ""
     """If not empty, it replaces the password of ``journal``."""
+    projections: list[str] = []
+    """Further modules, which may define sinks."""
 
 
 class DeclaredView(msgspec.Struct, frozen=True):
     version: int
     identity: str
     schema: ValueSchema
+
+
+class DeclaredSink(msgspec.Struct, frozen=True):
+    events: frozenset[str]
+    everything: bool
+    has_own_name: bool
+    """False if its name is that of its class."""
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -48,7 +57,9 @@ class Loaded(msgspec.Struct, frozen=True):
     interface: Interface = msgspec.field(default_factory=Interface)
     views: dict[str, DeclaredView] = {}
     """By ``type.method``."""
-    workflows: list[str] = []
+    sinks: dict[str, DeclaredSink] = {}
+    workflows: dict[str, ValueSchema] = {}
+    """The parameters of each workflow."""
     built_in: list[str] = []
     models: list[str] = []
     """The names of its Pydantic models."""
@@ -56,6 +67,7 @@ class Loaded(msgspec.Struct, frozen=True):
     """Why a node with this code would refuse to start."""
     not_imported: list[str] = []
     """Modules that the journal names and the revision lacks."""
+    notes: list[str] = []
 
 
 class Fold(msgspec.Struct, frozen=True, tag_field="request"):

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeVar
@@ -64,12 +64,20 @@ class Revision:
 
 @asynccontextmanager
 async def revision(
-    name: str, journal: str, modules: list[str], timeout_s: float, password: str = ""
+    name: str,
+    journal: str,
+    modules: list[str],
+    timeout_s: float,
+    password: str = "",
+    configure: Callable[[Load], Load] = lambda load: load,
 ) -> AsyncGenerator[Revision]:
-    """Loads a Git revision of the current directory's repository, or else the directory of that name."""
+    """Loads a Git revision of the current directory's repository, or else the directory of that name.
+
+    ``configure`` may change the request, once the revision's files exist.
+    """
     with tempfile.TemporaryDirectory(prefix="actorkit-diff-") as scratch:
         load = await asyncio.to_thread(locate, name, Path(scratch), journal, modules)
-        load = msgspec.structs.replace(load, password=password)
+        load = configure(msgspec.structs.replace(load, password=password))
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-B", "-c", _START, str(Path(__file__).parents[2])),
             stdin=subprocess.PIPE,

@@ -21,7 +21,18 @@ import msgspec
 from actorkit import logs
 from actorkit._util.importing import OutsideProject, import_from_project
 from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
-from actorkit.diff.messages import LENGTH_BYTES, DeclaredView, Fold, Folded, Load, Loaded, Replay, Request, framed
+from actorkit.diff.messages import (
+    LENGTH_BYTES,
+    DeclaredSink,
+    DeclaredView,
+    Fold,
+    Folded,
+    Load,
+    Loaded,
+    Replay,
+    Request,
+    framed,
+)
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
 from actorkit.ids import PersistenceId
@@ -72,7 +83,9 @@ def _serve(requests: BinaryIO, replies: BinaryIO, runner: asyncio.Runner) -> Non
             if isinstance(request, Load):
                 # No loop runs during the imports, as in the user's own program.
                 modules = runner.run(worker.open(request))
-                reply: object = runner.run(worker.loaded(request, _import(request, modules)))
+                loaded = runner.run(worker.loaded(request, _import(request, modules)))
+                _describe_sinks(request, loaded)
+                reply: object = loaded
             else:
                 reply = runner.run(worker.fold(request) if isinstance(request, Fold) else worker.replay(request))
             replies.write(framed(("", reply)))
@@ -129,14 +142,29 @@ def _file_of(module: Any) -> Path:
     return Path(getattr(module, "__dict__", {}).get("__file__") or os.sep)
 
 
-def _model_names() -> list[str]:
-    def below(cls: type[Any]) -> Iterator[str]:
-        for each in cls.__subclasses__():
-            yield name_of(each)
-            yield from below(each)
+def _subclasses(cls: type[Any]) -> Iterator[type[Any]]:
+    for each in cls.__subclasses__():
+        yield each
+        yield from _subclasses(each)
 
+
+def _model_names() -> list[str]:
     pydantic = sys.modules.get("pydantic")
-    return [] if pydantic is None else sorted({*below(pydantic.BaseModel)})
+    return [] if pydantic is None else sorted({*map(name_of, _subclasses(pydantic.BaseModel))})
+
+
+def _describe_sinks(request: Load, found: Loaded) -> None:
+    for name in request.projections:
+        try:
+            import_module(name)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the rest can be compared without its secrets or extras
+            found.notes.append(storable(f"The sinks of {name} are not compared: importing it fails with {error!r}."))
+    module = sys.modules.get("actorkit.projection.projection")
+    if module is not None:
+        for cls in _subclasses(module.AtLeastOnce):
+            events = frozenset(getattr(event, "event_name", event.__name__) for event in cls.handlers)
+            has_own_name = cls.projection_name != cls.__name__.lower()
+            found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything, has_own_name)
 
 
 class _Worker:
@@ -170,7 +198,7 @@ class _Worker:
                 if workflow is None:
                     _describe(entity_type, found)
                 else:
-                    found.workflows.append(name)
+                    found.workflows[name] = workflow.signature.schemas[0]
         try:
             await check_schemas(
                 self._store,

@@ -104,7 +104,8 @@ class AtLeastOnce:
                     pass
 
     Each event is delivered at least once, and may be repeated after a crash. Deduplicate by `cause.unique_id`. Events
-    of one entity are delivered in order, each after the previous one has succeeded.
+    of one entity are delivered in order, each after the previous one has succeeded. A stop or a move of a shard waits
+    up to `ProjectionSettings.stop_timeout_s` for the running calls, and repeats only those that take longer.
 
     The class definition takes these keywords:
 

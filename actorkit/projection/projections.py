@@ -27,7 +27,7 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.logs.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.outputs import Output, Rows, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
-from actorkit.projection.running.layout import prepare
+from actorkit.projection.running.layout import prepare, warn_if_renamed
 from actorkit.projection.running.ordered import OrderedProjector
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.running.sink import SinkProjector
@@ -157,6 +157,7 @@ class Projections:
             try:
                 await migrate(self.engine)
                 for output in self._outputs.values():
+                    await warn_if_renamed(self._progress[output.name], output, self._projectors)
                     await prepare(self._journal, self._progress[output.name], output)
                 return
             except (SQLAlchemyError, OSError):

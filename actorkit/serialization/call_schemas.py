@@ -71,6 +71,11 @@ def unsent_fields(reader: ValueSchema, writer: ValueSchema) -> list[str]:
     return comparison.defaulted
 
 
+def new_parameters(old: ValueSchema, new: ValueSchema) -> list[str]:
+    """Compare the parameters of one method in two releases."""
+    return [name for name in new.records[1].fields if name not in old.records[1].fields]
+
+
 class _Conflicts:
     def __init__(self, reader: ValueSchema, writer: ValueSchema) -> None:
         self._reader = reader

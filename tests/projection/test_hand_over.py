@@ -1,6 +1,7 @@
 """A sink hands over like an entity: a stop or a move repeats no event and reorders none."""
 
 import asyncio
+import re
 from collections import defaultdict
 from contextlib import AsyncExitStack
 from random import Random
@@ -10,9 +11,11 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, on
+from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.running import calls, sink
 from actorkit.queries.projections import dead_letters
 from tests.projection.boxes import Box, Put, ask
+from tests.projection.broker import Broker
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.verifies("P8")]
@@ -173,3 +176,38 @@ async def test_a_rolling_restart_under_load_delivers_each_event_once_and_in_orde
 
         await until(is_done)
     assert mails.sent == expected
+
+
+async def test_a_topic_with_a_busy_entity_gets_each_event_once_through_a_restart(system, database):
+    class Puts(KafkaSink, topic="puts", name="handed_over_puts", events=[Put]): ...
+
+    await put(system, "busy", range(400))
+    await put(system, "quiet", [0])
+    async with Broker("puts").running() as broker:
+        puts = Puts(broker.address, linger_ms=2)
+        async with Projections(system, database, [puts]):
+            await until(lambda: broker.count)
+        assert broker.count < 401
+        async with Projections(system, database, [puts]) as sinks:
+            await sinks.caught_up(puts, deadline_s=PATIENCE_S)
+        assert broker.count == 401
+        assert re.findall(rb'"number":(\d+)', b"".join(batch for _, batch in broker.batches))[2:] == [
+            b"%d" % number for number in range(1, 400)
+        ]
+
+
+async def test_a_new_sink_names_the_one_that_it_may_have_replaced(system, database):
+    class Renamed(Mails): ...
+
+    class Second(Mails): ...
+
+    async def formers(*classes):
+        with capture_logs() as logs:
+            async with Projections(system, database, [each(taking(0)) for each in classes]):
+                pass
+        return [each["former"] for each in logs if each["event"] == "projection.maybe_renamed"]
+
+    assert await formers(Mails) == []
+    assert await formers(Mails, Second) == []
+    assert await formers(Renamed, Second) == ["handed_over"]
+    assert await formers(Renamed, Second) == []
