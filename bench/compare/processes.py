@@ -21,6 +21,8 @@ from bench.compare.environments import ROOT, conda_forge
 from tests.support.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
+SHARED_BUFFERS = "2GB"
+"""For every system. It holds the key indexes of 15 million keys (``bench.postgres.keys``)."""
 POSTGRES_SETTINGS = (
     "server_version",
     "fsync",
@@ -109,7 +111,8 @@ class Postgres:
         self.port = reserved_port()
         os.environ["PGPORT"] = str(self.port)  # For the server, pg_isready and psql.
         self.server = PostgresServer(directory)
-        self.server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
+        self.server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on"}
+        self.server.options |= {"shared_buffers": SHARED_BUFFERS, **options}
 
     def __enter__(self) -> Postgres:
         self.server.start()

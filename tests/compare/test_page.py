@@ -8,7 +8,7 @@ import pytest
 from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
 from bench.compare.figures import has_lower_latency
-from bench.compare.page import METHOD_PAGE, PAGE, README, REPORT_PAGE, write_page
+from bench.compare.page import METHOD_PAGE, PAGE, PLANNING_PAGE, README, REPORT_PAGE, write_page
 from bench.compare.page.readme import BEGIN, END, with_figures
 
 pytestmark = pytest.mark.thorough
@@ -27,7 +27,7 @@ def light(p50_ms, p99_ms, slowest_ms=20):
 @pytest.mark.cpu_max_s(15)
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     write_page(json.loads(RESULTS.read_text()), tmp_path)
-    for page in (PAGE, METHOD_PAGE, README, REPORT_PAGE):
+    for page in (PAGE, METHOD_PAGE, PLANNING_PAGE, README, REPORT_PAGE):
         assert (tmp_path / page).read_text() == (ROOT / page).read_text(), "run: make compare COMPARE_ARGS=--render"
     drawn = {file.name for file in (tmp_path / "docs/images").iterdir()}
     assert drawn <= {file.name for file in (ROOT / "docs/images").iterdir()}
@@ -172,6 +172,7 @@ def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency
     pekko = with_light_rounds([light(1, 2)] * 3, [light(1, 2)] * 3)
     older = {name: value for name, value in pekko.items() if name != "light"}
     older["machine"] = pekko["machine"] | {"release": "0.1.0", "date": "2020-01-02", "commit": "abc123"}
+    older["postgres"] = pekko["postgres"] | {"shared_buffers": "16MB"}
     older["latency"] = pekko["latency"] | {"light": light(0.01, 0.02)}
     older["plan"] = pekko["plan"] | {"light_s": 30}
     older["peak"] = {"many": {"own": [10], "baseline": [20]}}
@@ -182,6 +183,8 @@ def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency
     assert "| casty | commands | 20.0 ÷ 10.0 = **2.00** |  |  |  | 0.1.0, 2020-01-02, abc123 |" in text
     assert "| casty | 0.01 |  | 0.02 |  | 20.0 | one run of 30 s, alone |" in text
     assert "| casty | nothing (latency was not measured in rounds) |" in text
-    assert "Measured on 2020-01-02 with actorkit 0.1.0 at commit abc123: casty." in text
+    assert (
+        "Measured on 2020-01-02 with actorkit 0.1.0 at commit abc123 (PostgreSQL with 16MB of buffers): casty." in text
+    )
     assert "| Pekko | 20.0 ÷ 40.0 = **0.50** | 20.0 ÷ 40.0 = **0.50** |" in text
     assert "higher throughput for 64 callers, higher throughput for one caller" in text

@@ -103,9 +103,9 @@ class PostgresServer:
         """Starts the server, also after ``kill``, and returns when it answers."""
         options = {
             "max_connections": "200",
+            "shared_buffers": "64MB",
             **self.options,
             "unix_socket_directories": str(self.directory),
-            "shared_buffers": "64MB",
             "max_wal_size": "2GB",
         }
         if sys.platform == "linux":

@@ -16,6 +16,7 @@ from bench.compare.page.groups import group_section, large_section, recovery_sec
 from bench.compare.page.jobs import jobs_section
 from bench.compare.page.method import machine_section, method_blocks
 from bench.compare.page.readme import with_figures
+from bench.compare.page.scale import scale_section, with_estimates
 from bench.compare.page.service import service_section
 from bench.compare.page.standby import standby_headline, standby_section
 from bench.compare.page.summary import summary_section
@@ -24,6 +25,7 @@ from bench.report.section import section
 
 README = "README.md"
 PAGE = "docs/benchmarks.md"
+PLANNING_PAGE = "docs/explanation/capacity-planning.md"
 METHOD_PAGE = "bench/compare/README.md"
 REPORT_PAGE = "bench/report/README.md"
 INTRODUCTION = f"""\
@@ -47,6 +49,7 @@ REPEAT = """\
 make compare                                # installs the peers into build/compare, measures, and rewrites this page
 make compare COMPARE_ARGS=service           # measures the capacity service, and also rewrites the README's table
 make compare COMPARE_ARGS=standby           # measures the capacity service with a synchronous standby
+make compare COMPARE_ARGS=scale             # measures one, three and six nodes, for the page on capacity planning
 make compare COMPARE_ARGS="jobs pekko"      # measures only these again, and keeps the other results
 make compare COMPARE_ARGS=--quick           # a smoke run, written to build/compare/quick
 make compare COMPARE_ARGS=--render          # rewrites this page from the stored results
@@ -68,6 +71,8 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
         yield from service_section(results["service"], _after_headline(results))
     if "distances" in results.get("standby", {}):
         yield from standby_section(results["standby"])
+    if "distances" in results.get("scale", {}):
+        yield from scale_section(results["scale"])
     yield from summary_section(results)
     yield from group_section(
         results,
@@ -118,6 +123,7 @@ def write_page(results: Results, root: Path) -> Path:
     images = root / "docs/images"
     images.mkdir(parents=True, exist_ok=True)
     pages = {PAGE: _blocks(results, images), METHOD_PAGE: method_blocks(results)}
+    pages[PLANNING_PAGE] = iter([with_estimates((ROOT / PLANNING_PAGE).read_text(), results)])
     if "figures" in results.get("report", {}):
         report = results["report"]
         origin = "Measured on {date} with actorkit {release} at commit {commit}.".format(**report["machine"])

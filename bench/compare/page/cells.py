@@ -48,11 +48,12 @@ def cpu(result: Result, shape: str, side: str) -> str:
 def measured_on(result: Result, versions: dict[str, str]) -> str:
     return (
         "Measured on {date} with actorkit {release} at commit {commit}, on {cores} cores of {processor} with a disk "
-        "sync of {sync_ms:g} ms. Versions: {versions}, PostgreSQL {server}."
+        "sync of {sync_ms:g} ms. Versions: {versions}, PostgreSQL {server} with {buffers} of buffers."
     ).format(
         **result["machine"],
         versions=", ".join(f"{name} {value}" for name, value in versions.items() if name != "actorkit"),
         server=result["postgres"]["server_version"],
+        buffers=result["postgres"]["shared_buffers"],
     )
 
 

@@ -93,6 +93,7 @@ def _origins(rows: plots.Rows) -> str:
     titles: dict[str, list[str]] = {}
     for peer, result in rows:
         when = "on {date} with actorkit {release} at commit {commit}".format(**result["machine"])
+        when += " (PostgreSQL with {shared_buffers} of buffers)".format(**result["postgres"])
         titles.setdefault(when, []).append(peer.title)
     if len(titles) == 1:
         return f"Measured {next(iter(titles))}."

@@ -20,6 +20,7 @@ from bench.compare.page.cells import (
 from bench.compare.page.service import service_setups
 from bench.compare.page.standby import standby_setups
 from bench.compare.peers import PEERS, Peer
+from bench.compare.processes import SHARED_BUFFERS
 from bench.compare.transfers import WAYS
 
 METHOD_INTRODUCTION = f"""\
@@ -35,6 +36,9 @@ METHOD = """\
 - **Databases.** The peers of a section share a new PostgreSQL server, reached over loopback TCP, and each has its own
   database. Temporal uses SQLite. The driver, the program and the database share the machine's cores. A slower disk
   favours systems that combine writes in one commit.
+- **Buffers.** A new measurement gives every system `shared_buffers={buffers}`, which
+  [holds the indexes of idempotency keys](../../docs/how-to/postgresql.md#size-the-buffers). Each section of the
+  results names the size with which it was measured. A smaller one slows the loads with keys on many entities.
 - **Checkpoints.** For the service, commands and workflows, PostgreSQL starts a checkpoint every 30 s, ten times as
   often as by default. Checkpoints and autovacuum run during the rounds of both sides. A table below counts them.
 - **Warm-up.** actorkit first takes over a million commands, with keys except behind FastAPI. Each of the 1,000 entities
@@ -133,7 +137,7 @@ def machine_section(rows: plots.Rows) -> Iterator[str]:
 
 def method_blocks(results: Results) -> Iterator[str]:
     yield METHOD_INTRODUCTION
-    yield METHOD
+    yield METHOD.format(buffers=SHARED_BUFFERS)
     if "distances" in results.get("service", {}):
         yield from service_setups(results["service"])
     if "distances" in results.get("standby", {}):

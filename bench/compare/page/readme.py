@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from bench.compare.figures import Result, Results, median_resumed_s, number
 from bench.compare.page.cells import table
@@ -60,12 +60,17 @@ def _restart(results: Results) -> Iterator[str]:
         )
 
 
-def with_figures(readme: str, results: Results) -> str:
-    """The README's text, with the figures of these results. They must include the service's comparison."""
-    before, _, rest = readme.partition(BEGIN)
+def between_markers(name: str, text: str, blocks: Iterable[str]) -> str:
+    """The text of the file ``name``, with these blocks in place of its generated figures."""
+    before, _, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not end:
-        raise ValueError(f"README.md has no place for the figures. Add the lines {BEGIN} and {END}")
+        raise ValueError(f"{name} has no place for the figures. Add the lines {BEGIN} and {END}")
+    return "\n\n".join([before + BEGIN, *blocks, END + after])
+
+
+def with_figures(readme: str, results: Results) -> str:
+    """The README's text, with the figures of these results. They must include the service's comparison."""
     service = results["service"]
     standby = results.get("standby", {})
     figures = table(["", *(SIDES[side].title for side in COLUMNS)], _rows(service, standby))
@@ -73,4 +78,4 @@ def with_figures(readme: str, results: Results) -> str:
     if "distances" in standby:
         notes.append(STANDBY.format_map(standby["plan"] | standby["machine"]))
     notes.extend(_restart(results))
-    return "\n\n".join([before + BEGIN, figures, "\n".join(notes), END + after])
+    return between_markers("README.md", readme, [figures, "\n".join(notes)])

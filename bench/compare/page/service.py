@@ -27,8 +27,9 @@ times for each reservation. With the owner hint, a caller sends each reservation
 Batches of {batch} go to `/rpc/reserve-each` from fewer callers, so {callers} reservations are still in flight.
 
 You can add nodes more easily than database servers, so the table gives the database's CPU time beside the rates.
-All nodes, the database and the callers share {cores} cores. Three nodes therefore show the cost of a cluster, and not
-what three machines can do."""
+All nodes, the database and the callers share {cores} cores, and three nodes divide the callers among them. Their rows
+therefore show the cost of a cluster, and not
+[what three machines can do](explanation/capacity-planning.md#what-more-nodes-gain)."""
 
 GROUP_COMMIT = """\
 ### What group commit in SQL does, and what it cannot do
