@@ -20,8 +20,9 @@ import structlog
 from actorkit._postgres.address import Address, Host
 from actorkit._postgres.driver import FAILURES, MISTAKES, asyncpg, described, identifier
 from actorkit._postgres.dsn import PasswordSource
-from actorkit._postgres.session import STARTED_US, Session, open_session
+from actorkit._postgres.session import STARTED_US, Session, log_in, open_session
 from actorkit._postgres.settings import Timeouts
+from actorkit._postgres.silence import StepLimit, login_trips, round_trip_s
 from actorkit._postgres.succession import Sighting, Succession
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
@@ -212,7 +213,10 @@ class Servers:
         self.on_change()
 
     def with_latency_s(self, limit_s: float) -> float:
-        """Extend a time to cover the many round trips that open a session or prepare a statement on a slow server."""
+        """Extend a time to cover the many round trips that open a session or prepare a statement on a slow server.
+
+        The estimate may come from a server that has died since, so it must not extend a wait for an answer.
+        """
         return max(limit_s, min(_SETUP_TRIPS * min(self.answers_s), _SETUP_MAX_S))
 
     async def survey(self) -> None:
@@ -241,8 +245,10 @@ class Servers:
         """Connect to one host and identify its server."""
         session: Session | None = None
         try:
-            async with asyncio.timeout(self.with_latency_s(self._timeout_s)):
-                session = await open_session(self.address, host, self._password)
+            async with asyncio.timeout(self._timeout_s) as timeout:
+                limit = StepLimit(timeout, self._timeout_s)
+                session = await self._open(host, limit)
+                session.on_answer = limit.restart
                 if not session.writable and not self._takes_any:
                     raise JournalUnavailable(
                         f"{self.place} is a standby or read-only, so it accepts no writes. Use the primary's URL."
@@ -281,6 +287,24 @@ class Servers:
             if isinstance(error, FAILURES):
                 raise JournalUnavailable(f"{self.place} cannot be reached: {described(error)}") from error
             raise
+        finally:
+            if session is not None:
+                session.on_answer = None
+
+    async def _open(self, host: Host, limit: StepLimit) -> Session:
+        """Log in, and set the limit for the later steps. A ``connect_timeout`` in the URL covers the whole login."""
+        loop = asyncio.get_running_loop()
+        trips = login_trips(self.address)
+        was_slow = trips * min(self.answers_s) > self._timeout_s
+        if was_slow and self.address.connect_timeout_s is None:
+            limit.allow(trips * await round_trip_s(self.address, host))
+        begun_s = loop.time()
+        raw = await log_in(self.address, host, self._password)
+        # A login takes at least one round trip, and a later step at most three.
+        limit.allow(min(3 * (loop.time() - begun_s), self._settings.answer_timeout_s))
+        session = await open_session(raw, self.address, host)
+        limit.restart()
+        return session
 
     async def _identify(self, session: Session) -> Sighting:
         current = self.succession.current

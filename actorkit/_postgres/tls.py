@@ -20,7 +20,7 @@ from actorkit._postgres.address import Address, Host
 from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError
 
-_SSL_REQUEST: Final = struct.pack("!ii", 8, 80877103)
+SSL_REQUEST: Final = struct.pack("!ii", 8, 80877103)
 _PROTOCOL: Final = 3 << 16
 _MECHANISM: Final = "SCRAM-SHA-256-PLUS"
 _SASL, _SASL_CONTINUE, _SASL_FINAL = 10, 11, 12
@@ -94,7 +94,7 @@ async def _vouched_certificate(address: Address, host: Host, password: str) -> b
     startup = {**address.startup, "user": user, "database": address.database or os.environ.get("PGDATABASE") or user}
     reader, writer = await asyncio.open_connection(host.name, host.port or 5432)
     try:
-        writer.write(_SSL_REQUEST)
+        writer.write(SSL_REQUEST)
         # More than one byte is read so that none can be slipped in ahead of the handshake.
         if (answer := await reader.read(2)) == b"N":
             raise _unbound(address, "the server does not offer TLS")

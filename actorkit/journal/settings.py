@@ -108,7 +108,7 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     idle_timeout_s: float = 5.0
     """The time after which an unused connection is closed. The connection for appends is checked instead."""
     connect_timeout_s: float = 3.0
-    """The time limit for connecting, unless the URL has a ``connect_timeout``."""
+    """The time limit for each step of connecting, unless the URL has a ``connect_timeout``."""
     answer_timeout_s: float = 8.0
     """The time limit for getting a connection, and for one statement. The connection of a statement that times out is
     discarded. Keep it below ``WriterSettings.append_timeout_s``, so that the writer continues on a new connection.
