@@ -550,6 +550,17 @@ class StoredSnapshot(msgspec.Struct, frozen=True, gc=False):
     payload: bytes
 
 
+class Tail(NamedTuple):
+    """All that the recovery of one stream needs, as ``read_tails`` returns it."""
+
+    snapshot: StoredSnapshot
+    """The stream's newest snapshot."""
+    last: Recorded
+    """The last event that the snapshot covers."""
+    events: EventPage
+    """The later events, without any that are archived or removed."""
+
+
 class RunEntry(msgspec.Struct, frozen=True, gc=False):
     """A workflow run's row in the table of runs: its latest progress, and the times of its first and latest update."""
 

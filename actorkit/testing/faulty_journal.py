@@ -68,6 +68,8 @@ _REPORTED_AS: Final = {
     "bulk.find_keys": "find_key",
     "bulk.skim_events": "read_stream",
     "oldest.read_oldest": "read_stream",
+    "snapshot_groups.save_snapshots": "save_snapshot",
+    "tails.read_tails": "load_snapshots",
     "scan.scan_streams": "streams",
     "members.list_members": "announce",
 }
@@ -179,6 +181,14 @@ class FaultyJournal(ForwardingStore):
             error = self.on_save_snapshot(args[0])
             if error is not None:
                 raise error
+        if method == "snapshot_groups.save_snapshots" and self.on_save_snapshot is not None:
+            errors = [self.on_save_snapshot(each) for each in args[0]]
+            spared = [each for each, error in zip(args[0], errors, strict=True) if error is None]
+            await super()._forward(method, spared, **options)
+            for error in errors:
+                if error is not None:
+                    raise error
+            return None
         return await super()._forward(method, *args, **options)
 
 

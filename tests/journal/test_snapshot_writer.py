@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 from actorkit.errors import JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import StoredSnapshot
 from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
+from actorkit.persistence.settings import PersistenceSettings
 
 
 class FailingStore(MemoryJournal):
@@ -29,9 +31,9 @@ async def saved(store: FailingStore) -> tuple[SnapshotWriter, list[JournalFailed
     """Three snapshots, and what reached ``fatal``."""
     await store.open(4)
     fatal: list[JournalFailed] = []
-    writer = SnapshotWriter(store, keep=1, waiting_max=10, fatal=fatal.append)
+    writer = SnapshotWriter(store, PersistenceSettings(snapshots_keep=1), fatal=fatal.append)
     for name in "abc":
-        writer.save(StoredSnapshot(f"pool/{name}", 1, 1, b""))
+        writer.save(StoredSnapshot(f"pool/{name}", 1, 1, b""), SimpleNamespace(number=0, epoch=1))
     while not writer.is_idle:
         await asyncio.sleep(0)
     return writer, fatal

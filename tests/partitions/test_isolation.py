@@ -7,6 +7,7 @@ https://github.com/vitessio/vitess/issues/15745, where a full pool kept a server
 import asyncio
 from contextlib import aclosing
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -167,7 +168,7 @@ async def test_snapshots(start):
     await tallies(system, 1, 1)[0].add(1)
     (snapshot,) = await until(lambda: system.store.load_snapshots(f"outages.tally/{ids_in(1, 1)[0]}"))
     with outage(database, "frozen"):
-        system.snapshots.save(snapshot)
+        system.snapshots.save(snapshot, SimpleNamespace(number=shard_of(snapshot.stream, system.store.shards), epoch=1))
         await tallies(system, 0, 1)[0].add(1)
         await promptly(until(lambda: system.snapshots.saved == 2))
     await until(lambda: system.snapshots.saved == 3)

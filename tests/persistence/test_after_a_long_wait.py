@@ -101,8 +101,9 @@ async def test_a_recovery_reads_only_the_newest_snapshot(actor_system):
     system = await actor_system(Pile, journal=journal)
     assert await system.get(Pile, "a").size() == 2_000
     # The start also looks for view checkpoints, and finds none.
-    [[snapshot]] = filter(None, journal.results_of("load_snapshots"))
-    assert snapshot.sequence == 2_000
+    assert not any(journal.results_of("load_snapshots"))
+    [[tail]] = journal.results_of("tails.read_tails")
+    assert tail.snapshot.sequence == 2_000
 
 
 async def test_a_slow_recovery_is_not_repeated_for_a_snapshot_while_its_calls_catch_up(actor_system):

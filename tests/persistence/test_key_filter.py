@@ -133,12 +133,12 @@ async def test_the_keys_of_an_activation_do_not_bypass_a_look_up_of_the_store(no
 
 
 async def test_an_entity_with_few_calls_loads_nothing_and_one_with_some_loads_little(nodes):
-    system, journal, [account] = await restarted(nodes, 2_000)
+    system, journal, [account] = await restarted(nodes, 4_000)
     await put_new(account, "few", LOAD_AFTER_LOOK_UPS - 1)
     assert journal.calls["read_fingerprints"] == 0
     await put_new(account, "some", 1)
     assert journal.calls["read_fingerprints"] == 1
-    assert system.region.services.memory.keys_bytes < 5 * 300
+    assert system.region.services.memory.keys_bytes < 5 * 2_100
     await put_new(account, "more", 55)
     assert journal.calls["read_fingerprints"] == 1
     await put_new(account, "busy", 1)
@@ -270,7 +270,7 @@ async def test_a_failed_load_fails_no_call_and_is_tried_again(nodes):
 
 
 async def test_passivation_stops_a_load_and_frees_its_memory(nodes):
-    system, journal, accounts = await restarted(nodes, 300, passivate_after_s=1.0)
+    system, journal, accounts = await restarted(nodes, 2_100, passivate_after_s=1.0)
     await put_new(accounts[0], "new", 63)
     assert system.region.services.memory.keys_bytes > 0
     read = journal.inner.read_fingerprints

@@ -309,12 +309,12 @@ class Adder(PersistentActor[RightTotal, Counted], name="tests.adder"):
         self.emit(*[Counted("a")] * events)
 
 
-async def test_entities_that_grow_in_step_all_get_snapshots() -> None:
-    store = MemoryJournal()
-    persistence = PersistenceSettings(snapshot_every_events=50, snapshots_max_waiting=4)
-    ids = [str(number) for number in range(12)]
+@pytest.mark.parametrize("store", [MemoryJournal, ScriptedJournal])
+async def test_entities_that_grow_in_step_all_get_snapshots(store) -> None:
+    store = store()
+    persistence = PersistenceSettings(snapshot_every_events=10)
+    ids = [str(number) for number in range(600)]
     async with ActorSystem(store, entities=[Adder], settings=SystemSettings(persistence=persistence)) as system:
-        for _ in range(9):
-            await asyncio.gather(*(system.get(Adder, id).add(10) for id in ids))
-            await spin_until(lambda: system.region.services.snapshots.is_idle)
+        await asyncio.gather(*(system.get(Adder, id).add(10) for id in ids))
+        await until(lambda: system.snapshots.is_idle)
         assert [id for id in ids if not await store.load_snapshots(f"tests.adder/{id}")] == []

@@ -8,7 +8,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from actorkit import Event, PersistentActor, State, applies, command, published
-from actorkit.journal.records import EventPage, Recorded, StreamStart
+from actorkit.journal.records import EventPage, Recorded, StreamStart, Tail
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing.simulation.store import StoreConnection
@@ -170,7 +170,7 @@ def _records(result):
         return 1
     if isinstance(result, EventPage):
         return len(result.sequences)
-    if isinstance(result, StreamStart):
+    if isinstance(result, StreamStart | Tail):
         return _records(result.events)
     return sum(map(_records, result)) if isinstance(result, list) else 0
 
@@ -184,7 +184,15 @@ def metered():
     async def forward_counted(self, method, /, *args, **options):
         result = await forward(self, method, *args, **options)
         name = method.rpartition(".")[2]
-        if name in {"read_log", "read_logs", "read_starts", "read_events", "read_stream", "load_snapshots"}:
+        if name in {
+            "read_log",
+            "read_logs",
+            "read_starts",
+            "read_events",
+            "read_stream",
+            "load_snapshots",
+            "read_tails",
+        }:
             counts["reads"] += 1
             counts["records"] += _records(result)
         if name in {"read_log", "read_logs"}:

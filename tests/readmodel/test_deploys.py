@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 from random import Random
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -76,7 +76,10 @@ async def test_new_values_flow_while_the_views_are_filled_and_no_node_passes_as_
 async def test_readiness_shows_how_many_entities_have_been_read(simulated_cluster):
     cluster = await stocked(simulated_cluster, 1)
     await cluster.get(Item, "i0").stock_singly(200)
-    with patch.object(JournalReader, "read_alone", lambda *_, **__: asyncio.Event().wait()):
+    with (
+        patch.object(JournalReader, "_read_tails", AsyncMock(side_effect=list)),
+        patch.object(JournalReader, "read_alone", lambda *_, **__: asyncio.Event().wait()),
+    ):
         (node,) = await restart_all(cluster)
         await every(lambda: "has read 29 entities" in node.system.ready)
         assert "for 1 of 4 shards" in node.system.ready

@@ -214,3 +214,36 @@ async def test_a_cluster_whose_nodes_are_killed_on_the_way_has_every_acknowledge
             assert_only_the_absent_left_questions_open(reads, absences)
         assert await nodes.stop_all() == [0] * NODES
     assert_all_as_recomputed(driver, stream, report)
+
+
+async def restart_each_and_kill_one(nodes: Nodes, report: KillingReport) -> None:
+    *restarts, kill = report.reached.values()
+    for node, reached in zip(nodes.all, restarts, strict=True):
+        await reached.wait()
+        assert await node.terminate() == 0
+        await nodes.start(node)
+        await nodes.formed(nodes.all)
+    await kill.wait()
+    await nodes.all[0].kill()
+    await nodes.start(nodes.all[0])
+    await nodes.formed(nodes.all)
+
+
+@pytest.mark.heavy
+@pytest.mark.verifies("P3", "P7", "P8")
+@pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
+async def test_a_cluster_has_every_command_once_after_a_rolling_restart_and_a_kill(tmp_path: Path) -> None:
+    stream, expected = some_bookings()
+    report = KillingReport([len(stream) * sixths // 6 for sixths in range(1, 5)])
+    async with processes(tmp_path, ["n1", "n2", "n3"], shards=64) as nodes:
+        await nodes.start_all()
+        urls = [node.url for node in nodes.all]
+        async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:
+            driver = Driver(client, stream, expected, concurrency=CONCURRENCY, report=report)
+            await driver.create_pools(key="create")
+            await asyncio.gather(driver.drive(), restart_each_and_kill_one(nodes, report))
+            await driver.compare_pools()
+            for url in urls:
+                assert await driver.compare_availability(url)
+        assert await nodes.stop_all() == [0, 0, 0]
+    assert_all_as_recomputed(driver, stream, report)

@@ -20,7 +20,7 @@ SETTINGS = SystemSettings(
     sharding=ShardingSettings(drain_timeout_s=0.01),
 )
 _COUNTED = ("append", "remove_records", "use_feature")
-_OTHER_WRITES = ("save_snapshot", "delete_snapshots", "announce", "depart", "release", "acquire")
+_OTHER_WRITES = ("save_snapshot", "save_snapshots", "delete_snapshots", "announce", "depart", "release", "acquire")
 
 
 class Site:

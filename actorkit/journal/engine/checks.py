@@ -17,6 +17,8 @@ CHANNEL_MAX_CALLS: Final = 64
 CHANNEL_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
 """The maximum total size of the payloads that one ``read_starts`` returns."""
+TAIL_MAX_BYTES: Final = 128 << 10
+"""``read_tails`` omits a stream whose snapshot and events are larger than this together."""
 START_KEYS_MAX: Final = 128
 """``read_starts`` returns the fingerprints of a stream's idempotency keys only if it has at most this many."""
 SHARDS_DEFAULT: Final = 256

@@ -24,6 +24,7 @@ from actorkit.journal.records import (
     Skimmed,
     StoredSnapshot,
     StreamStart,
+    Tail,
 )
 
 
@@ -107,7 +108,7 @@ class PartitionedLog:
 
 
 class PartitionedSnapshots:
-    """The ``Snapshots`` of a partitioned journal."""
+    """The ``Snapshots``, ``SnapshotGroups`` and ``Tails`` of a partitioned journal."""
 
     def __init__(self, partitions: Partitions) -> None:
         self._partitions = partitions
@@ -115,6 +116,25 @@ class PartitionedSnapshots:
 
     async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
         await self._of(snapshot.stream).call(lambda parts: parts.snapshots.save_snapshot(snapshot, keep=keep))
+
+    async def save_snapshots(self, snapshots: Sequence[StoredSnapshot], *, keep: int) -> None:
+        async def save(parts: StoreParts, some: list[StoredSnapshot]) -> list[None]:
+            if parts.snapshot_groups is None:
+                for snapshot in some:
+                    await parts.snapshots.save_snapshot(snapshot, keep=keep)
+            else:
+                await parts.snapshot_groups.save_snapshots(some, keep=keep)
+            return []
+
+        await self._partitions.spread(snapshots, lambda each: self._of(each.stream), save)
+
+    async def read_tails(self, streams: Sequence[str], *, limit: int) -> list[Tail]:
+        async def read(parts: StoreParts, some: list[str]) -> list[Tail]:
+            if parts.tails is None:
+                return []
+            return await parts.tails.read_tails(some, limit=limit)
+
+        return await self._partitions.spread(streams, self._of, read)
 
     async def load_snapshots(
         self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3

@@ -44,6 +44,7 @@ class PartitionedStore(ComposedStore):
         log, runs = PartitionedLog(partitions), PartitionedRuns(partitions)
         self.messages = PartitionedOutbox(partitions)
         self._appending = [asyncio.Lock() for _ in partitions.all]
+        snapshots = PartitionedSnapshots(partitions)
         self.own_parts = OwnParts(
             log=log,
             recent=PartitionedRecent(partitions),
@@ -53,7 +54,9 @@ class PartitionedStore(ComposedStore):
             outbox=self.messages,
             runs=runs,
             run_attributes=runs,
-            snapshots=PartitionedSnapshots(partitions),
+            snapshots=snapshots,
+            snapshot_groups=snapshots,
+            tails=snapshots,
             leases=PartitionedLeases(partitions),
             members=home.members,
             fences=home.fences,

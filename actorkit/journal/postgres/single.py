@@ -117,6 +117,7 @@ class SingleStore(ComposedStore):
         rows = PostgresRows(general, schemas, gap_tables)
         self._rows: _Rows = rows
         self._standby: _Requirement = PostgresStandby(general, self._schema)
+        snapshots = PostgresSnapshots(general)
         self.own_parts = OwnParts(
             log=log,
             recent=recent,
@@ -126,7 +127,9 @@ class SingleStore(ComposedStore):
             outbox=PostgresOutbox(general, replay_max_bytes=settings.replay_max_bytes),
             runs=PostgresRuns(general),
             run_attributes=PostgresRunAttributes(general),
-            snapshots=PostgresSnapshots(general),
+            snapshots=snapshots,
+            snapshot_groups=snapshots,
+            tails=recent,
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=self._members,
             fences=self._members,

@@ -40,6 +40,7 @@ from actorkit.journal.sqlite.run_attributes import SqliteRunAttributes
 from actorkit.journal.sqlite.runs import SqliteRuns
 from actorkit.journal.sqlite.schemas import SqliteSchemas
 from actorkit.journal.sqlite.snapshots import SqliteSnapshots
+from actorkit.journal.sqlite.tails import SqliteTails
 from actorkit.journal.sqlite.token_salt import SqliteTokenSalt
 from actorkit.journal.sqlite.upgrade import outdated_schema, upgrade
 from actorkit.journal.store import ComposedStore
@@ -102,6 +103,7 @@ class SqliteJournal(ComposedStore):
         self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
         log = ArchivedLog(recent, self.archive)
         members = SqliteMembers(database, self._set_generation, self._appender.acknowledged)
+        snapshots = SqliteSnapshots(database)
         self.own_parts = OwnParts(
             log=log,
             bulk=log,
@@ -111,7 +113,9 @@ class SqliteJournal(ComposedStore):
             outbox=SqliteOutbox(database),
             runs=SqliteRuns(database),
             run_attributes=SqliteRunAttributes(database),
-            snapshots=SqliteSnapshots(database),
+            snapshots=snapshots,
+            snapshot_groups=snapshots,
+            tails=SqliteTails(database),
             leases=SqliteLeases(database),
             members=members,
             token_salt=SqliteTokenSalt(self._database),

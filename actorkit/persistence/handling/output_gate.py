@@ -252,7 +252,7 @@ class OutputGate:
             for name, value in answer.views:
                 self.services.views.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
         if answer.snapshot is not None:
-            self.services.snapshots.save(answer.snapshot)
+            self.services.snapshots.save(answer.snapshot, self.shard)
         if answer.effects:
             # They run later, because the handler's decision may still be the current one.
             for effect in answer.effects:

@@ -85,7 +85,7 @@ class CheckpointLoader:
                 group = {each.shard: each for each in await asyncio.gather(*loads) if each is not None}
                 await self._find_outdated(group)
                 for loaded in group.values():
-                    with giving_way():
+                    with giving_way(is_awaited=lambda: not self._catching_up.is_serving()):
                         await self._publish(loaded)
                 restored += len(group)
         if restored:

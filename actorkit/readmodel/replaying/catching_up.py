@@ -14,10 +14,10 @@ A checkpoint spares such a *fill* the entities that have not changed since it wa
 **After an append in doubt.** An entity that does not know whether its last append was committed reads the journal, and
 publishes the result. If that read fails, the entity is passivated, and this module replays it instead.
 
-Entities with short histories share one read, as they do in an activation. The others are replayed one by one. Each kind
-of work has tasks of its own, so that a long fill, a large entity or a slow archive delays no other shard. A read is
-retried until it succeeds, and only then has its shard caught up. On a node that already serves calls, a long read gives
-way between its slices. The views then get older, and say so.
+Entities with short histories or snapshots share reads, as they do in an activation. The others are replayed one by one.
+Each kind of work has tasks of its own, so that a long fill, a large entity or a slow archive delays no other shard. A
+read is retried until it succeeds, and only then has its shard caught up. On a node that already serves calls, a long
+read gives way between its slices. The views then get older, and say so.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class CatchingUp:
         """Create an instance with nothing to read yet. ``alone_max`` entities are replayed one by one at a time."""
         self._reader = reader
         self._shards = shards
-        self._is_serving = is_serving
+        self.is_serving = is_serving
         self._tasks = read_model_tasks("catching-up", fatal)
         self._loop = asyncio.get_running_loop()
         self._goals: dict[int, Goal] = {}
@@ -281,7 +281,7 @@ class CatchingUp:
             for stream in left:
                 if is_wanted(stream.partition("/")[0], shard_of(stream, self._shards)):
                     self._request(stream, 0, "alone")
-            if streams and self._is_serving():
+            if streams and self.is_serving():
                 await give_way(self._loop.time() - began_s)
 
         if self.restore is not None:
@@ -350,7 +350,7 @@ class CatchingUp:
                 self._queue(request, "alone")
             else:
                 self._was_read(request)
-        if len(requests) == _GROUPED_AT_ONCE and self._is_serving():
+        if len(requests) == _GROUPED_AT_ONCE and self.is_serving():
             await give_way(self._loop.time() - began_s)
 
     async def _read_alone(self, request: _Unread) -> None:
@@ -358,7 +358,7 @@ class CatchingUp:
             return
         from_archive = request.way == "from the archive"
         try:
-            with giving_way(is_awaited=lambda: not self._is_serving()):
+            with giving_way(is_awaited=lambda: not self.is_serving()):
                 await self._reader.read_alone(request.stream, request.sequence, from_archive=from_archive)
         except NeedsArchive:
             self._queue(request, "from the archive")

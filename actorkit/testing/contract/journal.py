@@ -17,7 +17,7 @@ import pytest
 
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
 from actorkit.journal.archive.segments import fingerprint
-from actorkit.journal.engine.checks import INT64_MAX
+from actorkit.journal.engine.checks import INT64_MAX, TAIL_MAX_BYTES
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import (
     Acquired,
@@ -418,6 +418,17 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
             cursor = page.next
         assert sorted(found) == sorted(fingerprint(key) for key in times if key != "old")
 
+    async def test_one_page_has_all_keys_of_a_small_stream_but_no_expired_one(self, store: Store) -> None:
+        part = parts_of(store).key_pages
+        if part is None:
+            return
+        await store.append([outcome_of(0, b"o", key=key, time_us=time_us) for time_us, key in enumerate("cab", 10)])
+        cursors = [KeyCursor("pool/a", since_us, INT64_MAX, INT64_MAX) for since_us in (10, 11, 13)]
+        for page, keys in zip(await part.read_fingerprints(cursors, limit=4), ("cab", "ab", ""), strict=True):
+            found = [page.fingerprints[n : n + 4] for n in range(0, len(page.fingerprints), 4)]
+            assert sorted(found) == sorted(map(fingerprint, keys))
+            assert page.next is None
+
     async def test_events_are_skimmed_as_they_are_read(self, store: Store) -> None:
         appends = [msgspec.structs.replace(some_append(n, time_us=n), metadata=bytes([0, n])) for n in range(5)]
         await store.append([*appends, outcome_of(5, b"no", key="k")])
@@ -444,6 +455,65 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         assert await store.delete_snapshots("pool/a") == 3
         assert await store.load_snapshots("pool/a") == []
         assert len(await store.load_snapshots("pool/b")) == 1
+
+    async def test_a_group_of_snapshots_is_stored_as_they_are_one_by_one(self, store: Store) -> None:
+        groups = parts_of(store).snapshot_groups
+        if groups is None:
+            return
+        streams = [f"pool/{n}" for n in range(600)]
+        await store.append([some_append(0, b"1", b"2", b"3", stream=stream) for stream in streams])
+        await groups.save_snapshots([], keep=2)
+        for sequence in (1, 3, 2):
+            payload = bytes([0, 255, sequence])
+            await groups.save_snapshots([StoredSnapshot(each, sequence, 100, payload) for each in streams], keep=2)
+        await groups.save_snapshots([StoredSnapshot(streams[0], 3, 101, b"again")], keep=2)
+        assert (await store.load_snapshots(streams[0]))[0] == StoredSnapshot(streams[0], 3, 101, b"again")
+        for stream in (streams[1], *streams[510:514], streams[-1]):
+            expected = [StoredSnapshot(stream, sequence, 100, bytes([0, 255, sequence])) for sequence in (3, 2)]
+            assert await store.load_snapshots(stream) == expected
+        assert await store.delete_snapshots("pool", limit=9_999) == 2 * len(streams)
+
+    async def test_a_group_skips_the_snapshots_of_events_that_the_store_lacks(self, store: Store) -> None:
+        groups = parts_of(store).snapshot_groups
+        if groups is None:
+            return
+        await store.append([some_append(0, stream="pool/a"), some_append(0, stream="pool/b")])
+        sequences = {"pool/a": 1, "pool/b": 2, "pool/c": 1}
+        await groups.save_snapshots([StoredSnapshot(*each, 100, b"state") for each in sequences.items()], keep=2)
+        assert [stream for stream in sequences if await store.load_snapshots(stream)] == ["pool/a"]
+
+    async def test_tails_have_what_the_single_reads_return(self, store: Store) -> None:
+        tails = parts_of(store).tails
+        if tails is None:
+            return
+        snapshots = {"pool/at the end": 4, "pool/é\0": 2, "pool/at the limit": 1, "pool/ahead": 5, "pool/long": 1}
+        for stream, sequence in snapshots.items():
+            await store.append([some_append(0, b"\xff", b"", key="k", outcome=b"o", stream=stream)])
+            await store.append([some_append(2, b"\0", b"4", stream=stream)])
+            await store.save_snapshot(StoredSnapshot(stream, 1, 100, b"old"), keep=2)
+            await store.save_snapshot(StoredSnapshot(stream, sequence, 100, b"\0\xffstate"), keep=2)
+        await store.append([some_append(4, stream="pool/long"), some_append(0, stream="pool/no snapshot")])
+        others = [f"pool/new {n}" for n in range(600)]
+        found = await tails.read_tails([*others, *snapshots, "pool/no snapshot"], limit=3)
+        assert sorted(tail.snapshot.stream for tail in found) == ["pool/at the end", "pool/at the limit", "pool/é\0"]
+        for snapshot, last, events in found:
+            assert [snapshot] == await store.load_snapshots(snapshot.stream, limit=1)
+            assert [last] == await store.read_stream(snapshot.stream, after=snapshot.sequence - 1, limit=1)
+            assert events == await store.read_events(snapshot.stream, after=snapshot.sequence, limit=9)
+        assert await tails.read_tails(others[:1], limit=3) == []
+
+    async def test_large_tails_are_left_out(self, store: Store) -> None:
+        tails = parts_of(store).tails
+        if tails is None:
+            return
+        half = bytes(TAIL_MAX_BYTES // 2)
+        payloads = {"pool/fits": (b"", half), "pool/large events": (b"", half, b"x"), "pool/large last": (half, b"x")}
+        for stream, events in payloads.items():
+            await store.append([some_append(0, *events, stream=stream)])
+            await store.save_snapshot(StoredSnapshot(stream, 1, 100, half), keep=1)
+        (tail,) = await tails.read_tails(list(payloads), limit=9)
+        assert tail.snapshot.stream == "pool/fits"
+        assert list(tail.events.payloads) == [half]
 
     async def test_snapshots_are_deleted_by_type_and_a_part_at_a_time(self, store: Store) -> None:
         streams = ["pool/a", "pool/b", "pool/\U0010ffff", "pool-2/a", "pools/a", "poo/l", "\U00100000/a"]

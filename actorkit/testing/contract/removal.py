@@ -148,6 +148,20 @@ class RemovalSpec(StoreSpec):
         assert await removing.read_origins("pool", until_us=999, after=first, limit=9) == [second]
 
     @pytest.mark.asyncio
+    async def test_a_late_group_of_snapshots_does_not_undo_a_deletion(self, store: Store) -> None:
+        await _removing(store)
+        groups = parts_of(store).snapshot_groups
+        if groups is None:
+            return
+        deletion = _origin(1, deletes=True, events=(NewEvent(DELETED_TYPE, 1, b""),))
+        await store.append([some_append(0), some_append(0, stream=B), deletion, some_append(2)])
+        await groups.save_snapshots([StoredSnapshot(stream, 1, 100, b"state") for stream in (A, B)], keep=2)
+        assert await store.load_snapshots(A) == []
+        assert len(await store.load_snapshots(B)) == 1
+        await groups.save_snapshots([StoredSnapshot(A, 3, 102, b"the next life")], keep=2)
+        assert len(await store.load_snapshots(A)) == 1
+
+    @pytest.mark.asyncio
     async def test_removing_a_prefix_leaves_merged_gaps(self, store: Store) -> None:
         removing = await _removing(store)
         keyed = outcome_of(2, b"no", key="k")

@@ -84,6 +84,7 @@ class _Engine(MemoryJournal):
             shard.epoch = max(shard.epoch, floor)
 
     read_fingerprints = MemoryJournal.read_fingerprints
+    read_tails = MemoryJournal.read_tails
     find_keys = MemoryJournal.find_keys
     """Keeps the bulk reads, which the override of ``read_stream`` would switch off. They go through that override."""
 
@@ -214,6 +215,9 @@ class Disk:
             if write.method == "save_snapshot":
                 self._writes[place] = write._replace(args=(_flipped(write.args[0], part),))
                 found += 1
+            elif write.method == "save_snapshots":
+                self._writes[place] = write._replace(args=([_flipped(each, part) for each in write.args[0]],))
+                found += len(write.args[0])
         if found:
             self._replay()
         return found
