@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from inspect import Parameter
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
@@ -17,6 +17,7 @@ from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
 import msgspec
 
 from actorkit._util.introspection import signature_of
+from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
@@ -45,6 +46,8 @@ class JobOptions(NamedTuple):
     job_key: str = ""
     job_priority: int = 0
     job_delay_s: float = 0.0
+    job_start_us: int = 0
+    """The time before which the step does not start, in microseconds since 1970 UTC, or 0."""
 
 
 _DEFAULTS: Final = JobOptions()
@@ -105,13 +108,17 @@ def declare_job(step: JobStep) -> Workflow[..., Any]:
     return _Job(step, name)
 
 
-def delay_in_seconds(step: str, delay: object) -> float:
-    """Check the argument of ``delayed``. A negative delay, which a time in the past gives, is no delay."""
+def with_delay(step: str, options: JobOptions, delay: object) -> JobOptions:
+    """Check the argument of ``delayed``, and add it to the options. A negative delay is no delay."""
+    if isinstance(delay, datetime):
+        if delay.utcoffset() is None:
+            raise ValueError(f"The start of job {step!r}, {delay}, has no time zone. Pass an aware datetime.")
+        return options._replace(job_start_us=max(to_unix_us(delay), 0))
     if not isinstance(delay, timedelta):
-        raise TypeError(f"The delay of job {step!r} must be a timedelta, not {type(delay).__name__}.")
+        raise TypeError(f"The delay of job {step!r} must be a timedelta or a datetime, not {type(delay).__name__}.")
     if delay.total_seconds() > _DELAY_MAX_S:
         raise ValueError(f"The delay of job {step!r} must be at most ten years, not {delay}.")
-    return max(delay.total_seconds(), 0.0)
+    return options._replace(job_delay_s=max(delay.total_seconds(), 0.0))
 
 
 class JobWithOptions(Generic[P, R]):
@@ -127,7 +134,10 @@ class JobWithOptions(Generic[P, R]):
         workflow = self._workflow
         beginning: Callable[..., Any] = workflow.beginning
         if self._options != _DEFAULTS:
-            beginning = partial(beginning, **self._options._asdict())
+            options = self._options._asdict()
+            if not self._options.job_start_us:
+                del options["job_start_us"]  # ``Beginning.given`` must be the hash that release 0.7.0 computes.
+            beginning = partial(beginning, **options)
         if isinstance(target, Follower):
             target.keep(workflow)
         pid = PersistenceId.checked(workflow.name, id)
@@ -177,12 +187,12 @@ class _JobSignature(Signature):
         bound = super().bind(args, kwargs)
         if kwargs:
             # The options may come from the SQL inbox, which dead-letters a row on ``TypeError``.
-            key, priority, delay_s = bound[-_COUNT:]
+            key, priority, delay_s, _ = bound[-_COUNT:]
             try:
                 check_turn(f"job {self.name!r}", key, priority)
             except ValueError as error:
                 raise TypeError(str(error)) from None
-            if not 0 <= delay_s <= _DELAY_MAX_S:
+            if not 0 <= (delay_s or 0) <= _DELAY_MAX_S:
                 raise TypeError(f"The delay of job {self.name!r} must be from 0 to ten years, not {delay_s} s.")
         return bound
 
@@ -197,19 +207,25 @@ class _JobSignature(Signature):
             return arguments
         # The options go first, because ``earlier_beginnings`` expects a newly added parameter at the end.
         given = {name: value for name, value in zip(JobOptions._fields, options, strict=True) if value}
+        if "job_start_us" in given:
+            # Release 0.7.0 would drop the unknown option, and start the step early. This makes it hold the job.
+            given["job_delay_s"] = None
         return msgspec.msgpack.encode(given | msgspec.msgpack.decode(arguments, type=dict[str, msgspec.Raw]))
 
 
 def _workflow_function(step: JobStep) -> Callable[..., Any]:
     """Return a workflow function that awaits ``step``, and has its stored parameters and the options."""
 
-    async def job(_: Run, /, *args: Any, job_key: str, job_priority: int, job_delay_s: float, **kwargs: Any) -> Any:
-        if job_delay_s:
-            await asyncio.sleep(job_delay_s)
+    async def job(run: Run, /, *args: Any, **kwargs: Any) -> Any:
+        key, priority, delay_s, start_us = map(kwargs.pop, JobOptions._fields)
+        if start_us:
+            delay_s = max(start_us - to_unix_us(run.now), 0) / 1e6
+        if delay_s:
+            await asyncio.sleep(delay_s)
         execution = current_execution()
         assert execution is not None
         with already_checked():
-            result = step.request(execution, args, kwargs, job_key, job_priority)
+            result = step.request(execution, args, kwargs, key, priority)
         return await result
 
     declared, hints, options = step.declared, step.signature.hints, _DEFAULTS._asdict()
@@ -219,7 +235,8 @@ def _workflow_function(step: JobStep) -> Callable[..., Any]:
         *(Parameter(name, Parameter.KEYWORD_ONLY, default=default) for name, default in options.items()),
     ]
     vars(job).update(__signature__=inspect.Signature(parameters), __wrapped__=declared)
-    job.__annotations__ = hints | {name: type(default) for name, default in options.items()}
+    types: dict[str, Any] = {name: type(default) for name, default in options.items()}
+    job.__annotations__ = hints | types | {"job_delay_s": float | None}
     # The name is part of a start's digest, so it is the stored name, which survives a renaming of the function.
     job.__name__, job.__qualname__ = step.name, f"{declared.__qualname__}.job"
     job.__module__, job.__doc__ = declared.__module__, declared.__doc__

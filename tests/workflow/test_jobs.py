@@ -3,9 +3,10 @@
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from threading import Barrier
 from types import ModuleType
+from zoneinfo import ZoneInfo
 
 import asyncpg
 import pytest
@@ -187,6 +188,79 @@ async def test_a_delay_survives_a_restart_and_can_be_cancelled(actor_system):
     assert calls == ["overdue", "kept"]
 
 
+def now(system):
+    return datetime.fromtimestamp(system.runner.services.clock.wall_us() / 1e6, UTC)
+
+
+async def assert_runs_at(system, when, name):
+    await asyncio.sleep(when.timestamp() - now(system).timestamp() - 1)
+    assert name not in calls
+    await asyncio.sleep(2)
+    assert calls.count(name) == 1
+
+
+async def test_a_job_starts_at_its_date_across_a_restart(actor_system):
+    system = await actor_system()
+    when = (now(system) + 2 * HOUR).astimezone(ZoneInfo("Asia/Kolkata"))
+    job = system.get(bj_shout.options(key="ann").delayed(when), "j")
+    for _ in range(2):
+        await job.replace.options(idempotency_key="k")("dated")
+        await asyncio.sleep(600)
+    await system.get(bj_shout.delayed(when + HOUR), "j").start("dated")
+    await system.stop()
+    await assert_runs_at(await actor_system(journal=system.store), when, "dated")
+
+
+@pytest.mark.parametrize("year", [1, 1970, 2001])
+async def test_a_job_whose_date_has_passed_starts_at_once(actor_system, year):
+    job = (await actor_system()).get(bj_shout.delayed(datetime(year, 1, 1, tzinfo=UTC)), "j")
+    assert await asyncio.wait_for(job("late"), 1) == "late!"
+
+
+@pytest.mark.parametrize(("fold", "utc"), [(0, "00:30"), (1, "01:30")])
+async def test_the_fold_chooses_between_the_two_times_of_a_repeated_hour(actor_system, fold, utc):
+    when = datetime(2075, 10, 27, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin"))
+    job = (await actor_system()).get(bj_shout.delayed(when), "j")
+    await job.start("twice")
+    await asyncio.sleep(1)
+    assert (await job.status()).waiting_for == (f"timer at 2075-10-27T{utc}:00Z",)
+
+
+async def test_replace_moves_a_date_and_a_fork_keeps_it(actor_system):
+    system = await actor_system()
+    when = now(system) + HOUR
+    await system.get(bj_shout.delayed(datetime.max.replace(tzinfo=UTC)), "j").start("never")
+    await asyncio.sleep(60)
+    job = system.get(bj_shout.delayed(when), "j")
+    await job.replace("moved")
+    await asyncio.sleep(600)
+    await job.terminate()
+    await job.fork("fork")
+    await assert_runs_at(system, when, "moved")
+    assert calls == ["moved"]
+
+
+@workflow
+async def bj_dating(run: Run) -> None:
+    when = run.now + HOUR
+    await asyncio.sleep(600)
+    await run.get(bj_shout.delayed(when), "child").start("of a run")
+    await asyncio.sleep(600)
+
+
+async def test_a_late_start_by_a_workflow_does_not_move_the_date(actor_system):
+    system = await actor_system()
+    when = now(system) + HOUR
+    await system.get(bj_dating, "r").start()
+    for _ in range(2):
+        await asyncio.sleep(10)
+        await system.stop()
+        await asyncio.sleep(900)
+        system = await actor_system(journal=system.store)
+    await assert_runs_at(system, when, "of a run")
+    assert (await system.get(bj_dating, "r").status()).phase == "done"
+
+
 async def test_a_step_with_options_compensates_under_its_name(actor_system):
     system = await actor_system()
     cancelled, terminated = system.get(bj_saga, "c"), system.get(bj_saga, "t")
@@ -231,6 +305,8 @@ def test_mistakes_are_named():
         bj_sum.delayed(30)
     with pytest.raises(ValueError, match="ten years"):
         bj_sum.delayed(timedelta.max)
+    with pytest.raises(ValueError, match=r"bj_sum.*time zone"):
+        bj_sum.delayed(datetime.fromisoformat("2030-01-01T09:00"))
 
 
 def test_the_threads_of_a_client_use_a_job_for_the_first_time_at_once():
