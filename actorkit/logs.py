@@ -98,7 +98,8 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
         raise ValueError(f"{level!r} is not a log level. Use one of {', '.join(logging.getLevelNamesMapping())}.")
     out = stream if stream is not None else sys.stderr
     writer = _writer(out)
-    own, others = structlog.WriteLogger(writer), structlog.WriteLogger(writer)
+    own = structlog.WriteLogger(writer)
+    others = structlog.WriteLogger(writer)
 
     def logger_named(name: object = "", *_: object) -> structlog.WriteLogger:
         # Some of actorkit's warnings come once in a process, and that may be during a replay.

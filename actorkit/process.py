@@ -10,6 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import cache
+from traceback import walk_tb
 from typing import Any, Final, NoReturn, TypeVar
 
 from actorkit import logs
@@ -110,6 +111,14 @@ def _reset_signals() -> None:
                 signal.signal(number, default)
         _handled.clear()
     _unblock_signals()
+
+
+def is_shutdown(error: object) -> bool:
+    """Return True if a signal handler has called ``sys.exit()``. It runs on top of the code that it interrupts."""
+    if not isinstance(error, SystemExit):
+        return False
+    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    return any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__))
 
 
 def exit_process(error: JournalFailed) -> None:

@@ -63,7 +63,7 @@ def is_permanent(error: BaseException) -> bool:
     return isinstance(error, ModelHTTPError) and error.status_code < 500 and error.status_code not in _RETRIED_4XX
 
 
-def stored_failure(error: Exception) -> StepFailed:
+def stored_failure(error: BaseException) -> StepFailed:
     """Returns the rejection that ends a step with this error."""
     if isinstance(error, (*_RESTORED, FallbackExceptionGroup)):
         return OperationFailed(error_text(error), error=_stored(error))

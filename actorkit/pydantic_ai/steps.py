@@ -19,6 +19,8 @@ from actorkit.logs import get_logger
 from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
+from actorkit.workflow.attempt.failure_log import log_failure
+from actorkit.workflow.attempt.retries import ungrouping_rejections
 from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.attempt.threads import in_thread
 from actorkit.workflow.function.closures import closure_call, result_encoding
@@ -26,6 +28,7 @@ from actorkit.workflow.function.endings import Failed
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import permanent_cause
 from actorkit.workflow.model.outcomes import Inputs, decode_rejection, encode_checked_rejection
+from actorkit.workflow.model.texts import error_text
 from actorkit.workflow.run_context import digest_of
 
 P = ParamSpec("P")
@@ -142,19 +145,20 @@ class _Operation:
     async def _result(self) -> bytes:
         attempt, threads = current_attempt.get(), _Threads()
         try:
-            with Agent.using_thread_executor(threads):
+            with ungrouping_rejections(), Agent.using_thread_executor(threads):
                 result = await self._body()
         except asyncio.CancelledError:
             await threads.finish()
             raise
         except Rejected:
             raise
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             attempt.take_back_parts()
             cause = permanent_cause(error)
             if isinstance(cause, HoldRun):
                 raise
             if cause is not None or is_permanent(error) or attempt.number >= self._attempts:
+                log_failure(attempt.run, attempt.step, attempt.number, error)
                 raise stored_failure(error) from error
             self.take_back_changes()
             if any(watch.has_changes for watch in self._watches):
@@ -170,6 +174,14 @@ class _Operation:
             watch.take_back(outcomes=outcomes)
 
 
+def _without_exit(tool: Callable[[], T]) -> T:
+    """Calls a ``def`` tool. asyncio stops the event loop if a task ends with ``SystemExit``."""
+    try:
+        return tool()
+    except SystemExit as error:
+        raise RuntimeError(f"The tool raised {error_text(error)}") from error
+
+
 class _Threads(InlineExecutor):
     """Runs the plain ``def`` tools of one attempt in the system's thread pool."""
 
@@ -178,7 +190,7 @@ class _Threads(InlineExecutor):
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
-        task = asyncio.create_task(in_thread(partial(fn, *args, **kwargs)))
+        task = asyncio.create_task(in_thread(partial(_without_exit, partial(fn, *args, **kwargs))))
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended, future))
         return future

@@ -20,6 +20,7 @@ from actorkit.sql.once import Once
 from actorkit.sql.places import Place
 from actorkit.sql.table import Entry, NoTable, Outcome, Table
 from actorkit.workflow.attempt.dependencies import step_dependencies
+from actorkit.workflow.attempt.retries import ungrouping_rejections
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.steps import step_key
@@ -98,7 +99,11 @@ def run_blocking(
 
     def attempt() -> Outcome:
         try:
-            with explaining_misuse(once.attempt, lambda: once.is_committing), begin() as (connection, table):
+            with (
+                explaining_misuse(once.attempt, lambda: once.is_committing),
+                ungrouping_rejections(),
+                begin() as (connection, table),
+            ):
                 return once.begin(table) or once.returned(table, call(connection, *args, **kwargs))
         except Rejected as rejection:
             with begin() as (_, table):

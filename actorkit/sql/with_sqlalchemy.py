@@ -16,6 +16,7 @@ from actorkit.sql.once import Once
 from actorkit.sql.sessions import SESSION_OPTIONS, Confined, annotated_class
 from actorkit.sql.table import NoTable, Outcome, Table
 from actorkit.workflow.attempt.dependencies import Dependency
+from actorkit.workflow.attempt.retries import ungrouping_rejections
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.threads import in_thread
 
@@ -140,7 +141,7 @@ class AsyncTransaction(SqlTransaction[A]):
                         session = await sessions.enter_async_context(make_session(bind=connection, **SESSION_OPTIONS))
                         assert connection.sync_connection is not None
                         confined = Confined(session.sync_session, connection.sync_connection, attempt)
-                        with _guarded(connection.sync_connection, once):
+                        with ungrouping_rejections(), _guarded(connection.sync_connection, once):
                             result = await function(*args, **kwargs, **{parameter: session})
                             if confined.finish():
                                 await session.commit()

@@ -123,6 +123,16 @@ async def test_the_sessions_commit_and_rollback_stay_inside_the_transaction(shop
     assert shop.payments == [7]
 
 
+async def test_a_rejection_in_an_exception_group_is_final_also_after_a_restore(shop):
+    shop.script = [raises(ExceptionGroup("", [Rejected("sold out")]))]
+    for _ in range(2):
+        async with shop.system() as system:
+            with pytest.raises(Rejected, match="sold out"):
+                await system.get(shop.step(), "r")(1)
+    assert shop.payments == []
+    assert shop.calls == 1
+
+
 async def test_mistakes_roll_back_and_hold_the_run(shop):
     mistakes = [
         (lambda session: session.connection().commit(), "by itself"),

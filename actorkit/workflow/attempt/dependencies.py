@@ -17,6 +17,7 @@ from actorkit.logs import get_logger
 from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.texts import error_text
 
 T = TypeVar("T")
 
@@ -258,6 +259,8 @@ class Dependencies:
                 if holder.task.cancelling():
                     raise
                 raise RuntimeError(f"The dependency {dependency.name} raised CancelledError.") from error
+            except SystemExit as error:
+                raise RuntimeError(f"The dependency {dependency.name} raised {error_text(error)}") from error
             except ConfigurationError as error:
                 # For example a wrong URL. When a step itself raises this class, it may only mean that something is not
                 # open yet.

@@ -15,6 +15,7 @@ from actorkit.ids import Trace
 from actorkit.workflow.attempt.dependencies import Dependencies, step_dependencies
 from actorkit.workflow.attempt.django_connections import recover_django
 from actorkit.workflow.attempt.hooks import await_with_hooks, hooks
+from actorkit.workflow.attempt.retries import rejection_in
 from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.attempt.threads import StepThreads, step_threads
 from actorkit.workflow.attempt.work import FunctionCall
@@ -63,6 +64,9 @@ async def invoke(
     except (Exception, asyncio.CancelledError) as error:
         if isinstance(error, Exception) and work.slot == "task" and not isinstance(services.loop, BareLoop):
             await recover_django(error)
+        rejection = rejection_in(error)
+        if rejection is not None and rejection is not error:
+            raise rejection from rejection.__cause__
         if limit is None or not limit.exceeded or isinstance(error, Rejected | HoldRun):
             raise
         raise TimeoutError(limit.exceeded) from None

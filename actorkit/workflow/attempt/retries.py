@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, NamedTuple, cast
 
-from actorkit.errors import DeclarationError, HoldRun, StepFailed
+from actorkit.errors import DeclarationError, HoldRun, Rejected, StepFailed
 from actorkit.workflow.attempt.pools import AttemptEnd, EndKind
 from actorkit.workflow.model.failures import permanent_cause
 from actorkit.workflow.model.texts import error_text, storable
@@ -145,3 +146,27 @@ def step_failed(why: str, error: str) -> StepFailed:
     if (name := error.partition(":")[0]) and " " not in name:
         rejection.error_type = name
     return rejection
+
+
+def rejection_in(error: BaseException) -> Rejected | None:
+    """Return the error if it is a rejection, or the first member of an exception group that has only rejections."""
+    if isinstance(error, Rejected):
+        return error
+    if not isinstance(error, BaseExceptionGroup):
+        return None
+    members = [rejection_in(each) for each in cast("BaseExceptionGroup[BaseException]", error).exceptions]
+    if None in members:
+        return None
+    return members[0]
+
+
+@contextmanager
+def ungrouping_rejections() -> Generator[None]:
+    """Raise the ``rejection_in`` an exception group in place of the group."""
+    try:
+        yield
+    except ExceptionGroup as group:
+        rejection = rejection_in(group)
+        if rejection is None:
+            raise
+        raise rejection from rejection.__cause__

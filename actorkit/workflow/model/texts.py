@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 from traceback import extract_tb
-from typing import Final
+from typing import Final, cast
 
 _TEXT_MAX_CHARS: Final = 1_000
+_MEMBERS_MAX: Final = 3
+_INSTEAD_OF_EXIT: Final = (
+    "Return or raise an error instead of calling sys.exit(). Call a click command with standalone_mode=False, "
+    "or catch SystemExit"
+)
 _OWN_CODE: Final = str(Path(__file__).parents[2] / "_")[:-1]
 
 
@@ -19,12 +24,17 @@ def storable(text: str) -> str:
 
 
 def error_text(error: BaseException) -> str:
-    """Return the class name and the message of an error, as storable text."""
+    """Return the class name and the message of an error, as storable text. That of a group has its first members."""
     try:
         message = str(error)
     except Exception:  # noqa: BLE001 - the error's own __str__ may raise anything
         message = ""
-    return storable(": ".join(filter(None, (type(error).__name__, message))))
+    if isinstance(error, BaseExceptionGroup):
+        members = cast("BaseExceptionGroup[BaseException]", error).exceptions
+        message += f": {'; '.join(map(error_text, members[:_MEMBERS_MAX]))}"
+    elif isinstance(error, SystemExit):
+        message = f"{message or 0}. {_INSTEAD_OF_EXIT}"
+    return storable(": ".join(filter(None, (type(cast("object", error)).__name__, message))))
 
 
 def located_error_text(error: BaseException) -> str:

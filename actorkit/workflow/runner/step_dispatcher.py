@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Any, Final, cast
 
 import msgspec
@@ -43,6 +44,12 @@ _UNSTORED_MAX: Final = 128
 """No step starts while more than this many of the run's outcomes are not yet known to be stored."""
 _SHOWN_FAILURES: Final = 3
 """From this many failures on, a step is logged and shown in the table of runs."""
+_SLOT_WAITS: Final = {
+    "thread": "a thread (WorkflowSettings.threads_max)",
+    "task": "a slot (WorkflowSettings.functions_max)",
+}
+_NEWEST_STEPS: Final = 50
+"""A run's status looks among this many steps for those that wait for a slot."""
 _RECORDED_FAILURES: Final = 100
 """A step with unlimited attempts stores each failure up to this count, and after that only every hundredth."""
 
@@ -212,8 +219,20 @@ class StepDispatcher:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
         if execution.waits or execution.loop.timers or self.has_followed or self.delayed:
-            return msgspec.structs.replace(activity, waiting_for=self.waiting.describe(execution))
+            activity = msgspec.structs.replace(activity, waiting_for=self.waiting.describe(execution))
+        if len(self.open) > self.running + self.remote and not (self.is_paused or self.is_halted):
+            activity = msgspec.structs.replace(activity, waiting_for=(*activity.waiting_for, *self._slot_waits()))
         return activity
+
+    def _slot_waits(self) -> dict[str, None]:
+        """Describe the steps that cannot start because the node runs as many as it may."""
+        waits: dict[str, None] = {}
+        for each in islice(reversed(self.open.values()), _NEWEST_STEPS):
+            if not isinstance(each, LocalStep) or each.slots or each.timer or each.is_exhausted:
+                continue
+            if self.services.slots[each.work.slot].is_full:
+                waits[storable(f"{_SLOT_WAITS[each.work.slot]} for {each.step.name}")] = None
+        return waits
 
     def activity(self) -> Activity | None:
         """Describe the step that matters most to an operator; ``None`` if there is no step."""

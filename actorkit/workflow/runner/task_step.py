@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from actorkit.errors import Rejected
+from actorkit.process import is_shutdown
+from actorkit.workflow.attempt.failure_log import log_failure
 from actorkit.workflow.attempt.retries import failure_of
 from actorkit.workflow.attempt.work import encode_result
 from actorkit.workflow.model.outcomes import encode_checked_rejection
@@ -61,11 +63,11 @@ class TaskStep(OpenStep):
             return
         try:
             self.reply = (await self._perform(),)
-        except (KeyboardInterrupt, SystemExit, GeneratorExit) as error:
+        except BaseException as error:
+            # Also ``sys.exit()`` or a CancelledError from inside a library is a failed attempt.
             self.reply = error
-            raise
-        except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
-            self.reply = error
+            if isinstance(error, KeyboardInterrupt | GeneratorExit) or is_shutdown(error):
+                raise
 
     def _attempted(self, _: asyncio.Task[None]) -> bool:
         """Take the end of an attempt's task. Return True if the run must proceed."""
@@ -84,12 +86,16 @@ class TaskStep(OpenStep):
             dispatcher.channels.ended(self.step.key, again=True)
             dispatcher.start(self)
         elif not dispatcher.is_halted and not dispatcher.is_lost:
-            if isinstance(reply, SystemExit):
-                # The step is ending the process. Its attempt stays stored as running, as after any other crash.
+            if is_shutdown(reply):
+                # The process is ending. The attempt stays stored as running, as after any other crash.
                 dispatcher.start_later(self, dispatcher.services.settings.retry_max_s)
                 return False
             error = reply if isinstance(reply, BaseException) else asyncio.CancelledError()
-            dispatcher.fail(self, failure_of(error, self.retry))
+            failure = failure_of(error, self.retry)
+            # The first failure, or one of another class than the last: a bug may show only after an outage.
+            if failure.error.partition(":")[0] != self.error.partition(":")[0]:
+                log_failure(dispatcher.stream, self.step.name, self.attempt, error)
+            dispatcher.fail(self, failure)
         if dispatcher.fence[0] in dispatcher.services.grace.leaving:
             dispatcher.flush()
         return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from itertools import chain
 from typing import Final, NamedTuple
@@ -12,6 +13,7 @@ from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.signals import Signals, waiting_for
 from actorkit.workflow.model.queueing import is_permit
 from actorkit.workflow.model.state import Phase
+from actorkit.workflow.model.texts import located_error_text
 from actorkit.workflow.runner.open_step import Dispatcher, OpenStep
 from actorkit.workflow.runner.pooled_step import ASK_AGAIN_S, PooledStep
 from actorkit.workflow.runner.progress_saver import ProgressFields
@@ -29,6 +31,9 @@ _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
 Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
 """
 _USE_A_LIMIT: Final = "Replace a lock or semaphore that runs share, such as Agent(max_concurrency=...), with a Limit."
+_MOVE_IO: Final = "Move I/O, such as a query, into a function marked with @step."
+_OTHER_LOOP: Final = re.compile(r"^RuntimeError: .*(a different (event )?loop|should be used inside a task)")
+"""What asyncio and aiohttp say when the workflow function uses a client that belongs to the node's event loop."""
 
 
 class WaitingSteps(NamedTuple):
@@ -89,7 +94,7 @@ def plan_wait(
     if timer_us is None and not execution.waits and not count and not why_held:
         return Hold(
             "The workflow function waits for something that can never happen. It may await only steps, signals and "
-            f"timers. {_USE_A_LIMIT}"
+            f"timers. {_MOVE_IO} {_USE_A_LIMIT}"
         )
     if timer_us is not None and timer_us - now_us < linger_s * 1e6:
         return Stay(is_awaited=True)
@@ -105,6 +110,14 @@ def plan_wait(
     wake_us = _wake_us(steps, timer_us, now_us, waited_us=now_us - execution.loop.now_us)
     tickets = tuple(filter(None, (step.ticket for step in queued)))
     return Passivate(wake_us, tuple(dict.fromkeys(steps.children)), tickets, why_held)
+
+
+def describe_bug(bug: BaseException) -> str:
+    """Return the reason for holding a run whose function has raised ``bug``."""
+    why = located_error_text(bug)
+    if _OTHER_LOOP.search(why):
+        return f"{why}. {_MOVE_IO}"
+    return why
 
 
 def _has_lost_again(execution: FunctionExecution) -> bool:

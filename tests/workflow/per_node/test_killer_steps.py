@@ -271,7 +271,7 @@ def test_too_few_interruptions_are_refused():
 
 
 PROGRAM = """
-import asyncio, os, sys
+import asyncio, os
 import actorkit
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.workflow.settings import WorkflowSettings
@@ -279,7 +279,7 @@ from actorkit.workflow.settings import WorkflowSettings
 @actorkit.step
 def convert() -> None:
     print("started", flush=True)
-    {end}(3)
+    os._exit(3)
 
 @actorkit.workflow
 async def job(run: actorkit.Run) -> None:
@@ -298,9 +298,8 @@ actorkit.run(main())
 
 @pytest.mark.slow
 @pytest.mark.heavy
-@pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
-def test_a_real_process_comes_to_rest_and_logs_the_step(tmp_path, end):
-    (tmp_path / "program.py").write_text(PROGRAM.format(end=end))
+def test_a_real_process_comes_to_rest_and_logs_the_step(tmp_path):
+    (tmp_path / "program.py").write_text(PROGRAM)
     lives = [
         subprocess.run([sys.executable, "program.py"], cwd=tmp_path, capture_output=True, text=True, timeout=100)
         for _ in range(4)
