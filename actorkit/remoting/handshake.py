@@ -29,7 +29,7 @@ import msgspec
 from actorkit.errors import FrameError
 from actorkit.ids import NodeId
 
-PROTOCOL_VERSIONS: Final = (1, 6)
+PROTOCOL_VERSIONS: Final = (1, 7)
 """The oldest and newest protocol versions that this release supports. A release never raises both at once.
 
 Version 3 has the same messages as version 2. A node reports it in its member record to show that it can read gaps that
@@ -37,6 +37,7 @@ are stored as bitmaps (``journal.engine.packed_gaps``). Version 4 adds fields to
 reports it to show that it can continue a shard's document in a new tenure, can remove keys from it, places shards
 by partition, and knows the messages of presence. Version 5 adds the warm-up before a hand-off, a call's time of
 sending, and calls to sharded actors. Version 6 adds the checks of ``transact`` to a transaction's hops.
+A node reports version 7 to show that it knows version 4 of the workflows' replay rules.
 """
 
 
@@ -79,6 +80,8 @@ class Since:
     """Nodes tell a call to a sharded actor from a call to an entity."""
     CHECKED_READS: Final = 6
     """Nodes know the checks and guards of ``transact``."""
+    REPLAY_RULES_4: Final = 7
+    """Nodes replay a run under version 4 of the replay rules."""
 
 
 NONCE_BYTES: Final = 32

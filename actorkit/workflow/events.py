@@ -99,6 +99,7 @@ class Began(_SparseEvent):
     """The sequence number of this event."""
     now_us: int
     rules: int = 1
+    """At most ``COMMON_RULES``. With more, a node of 0.7.0 would change the step keys. See ``scopes_of``."""
     cause: bytes = b""
     """The tracing data of the call that started the run, as ``causes.encode_cause`` encodes it."""
     salted: bool = False
@@ -137,6 +138,12 @@ class Began(_SparseEvent):
     """Whether the function's calls pass ``serialization.checks``. A history of release 0.4.0 replays without them."""
     given: bytes = b""
     """As ``Beginning.given``."""
+    later_rules: int = 0
+    """The version of the replay rules, if it is above ``COMMON_RULES``."""
+
+    @property
+    def replay_rules(self) -> int:
+        return self.later_rules or self.rules
 
 
 class Progressed(_SparseEvent, name="Told"):

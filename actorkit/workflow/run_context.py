@@ -8,7 +8,21 @@ from functools import partial
 from hashlib import blake2b
 from random import Random
 from reprlib import Repr
-from typing import Any, Final, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
+from types import UnionType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    NoReturn,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    overload,
+)
 
 import msgspec
 
@@ -17,13 +31,14 @@ from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.scope import publisher
-from actorkit.workflow.attempt.work import Wait
+from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.function.asking import Received, Request
 from actorkit.workflow.function.captures import Captures
 from actorkit.workflow.function.closures import closure_call, guarded, result_encoding
@@ -32,6 +47,9 @@ from actorkit.workflow.function.endings import Again
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.attributes import OWNER, AttributeValue, checked_attributes, merged
 from actorkit.workflow.output import checked_channel, encode_part
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -214,28 +232,35 @@ class Run:
             begun.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await begun.future)
 
-    async def wait(self, signal: type[T], *, about: object = None) -> T:
+    @overload
+    async def wait(self, signal: type[T], *, about: object = None) -> T: ...
+    @overload
+    async def wait(self, signal: TypeForm[T], *, about: object = None) -> T: ...
+    @overload
+    async def wait(self, signal: UnionType, *, about: object = None) -> Any: ...
+    async def wait(self, signal: Any, *, about: object = None) -> Any:
         """Wait for a signal that was or will be sent with `RunReference.signal`.
 
         There is no time limit unless you use `asyncio.timeout`. A wait that is cancelled or times out consumes no
-        signal.
+        signal. A signal that was sent before the deadline wins, so a timeout of zero takes a pending signal.
 
         Args:
-            signal: The type of the signal.
+            signal: The signal's class, or a union such as `Approved | Declined`. A subclass does not match.
             about: The subject of the decision. Only a signal sent with an equal `about` counts. The run's `status()`
                 shows it.
 
         Returns:
             The signal's value.
         """
-        if Request in getattr(signal, "__mro__", ()):
-            raise TypeError(f"{signal.__name__} is a request. Use `async with run.receive({signal.__name__})`.")
-        name = f"signal {signal.__name__}"
-        wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
-        reply = exchanged_encoding(signal, f"{signal.__name__} cannot be a signal")
-        step = self._execution.begin_step(name, wait.about, wait, reply)
-        step.earlier_digests = partial(_earlier_digests, about)
-        return cast("T", await step.future)
+        steps: list[Step[Any]] = []
+        for name, reply in _signal_encodings(signal).items():
+            wait = Wait(name, b"") if about is None else Wait(name, digest_of(about), _shown(about))
+            step = self._execution.begin_step(f"signal {name}", wait.about, wait, reply)
+            step.earlier_digests = partial(_earlier_digests, about)
+            steps.append(step)
+        if len(steps) == 1:
+            return await steps[0].future
+        return await self._execution.first_of(steps)
 
     def receive(self, request: type[Q]) -> Received[Q]:
         """Wait for a request from `RunReference.ask`: `async with run.receive(Rename) as request`.
@@ -293,6 +318,8 @@ class Run:
         workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited. Otherwise the run
         is held.
 
+        `run.id` stays, so a child named after it is the earlier round's child. Name a new child with `run.new_id()`.
+
         Args:
             workflow: The workflow that is running.
             *args: The new arguments.
@@ -328,6 +355,20 @@ def current_run() -> Run:
 def in_workflow() -> bool:
     """Return True in a workflow function and in its tasks, where ``current_run()`` works. It is False in a step."""
     return current_execution() is not None
+
+
+def _signal_encodings(signal: Any) -> dict[str, Encoding]:
+    """Return the encoding of a signal's class, or of each class in a union, by the name of the class."""
+    if type(signal).__name__ == "TypeAliasType":
+        return _signal_encodings(signal.__value__)
+    if get_origin(signal) in (Union, UnionType):
+        members = [item for each in get_args(signal) for item in _signal_encodings(each).items()]
+        if len(dict(members)) < len(set(members)):
+            raise TypeError(f"A signal is sent under the name of its class, so the names in {signal} must differ.")
+        return dict(members)
+    if Request in getattr(signal, "__mro__", ()):
+        raise TypeError(f"{signal.__name__} is a request. Use `async with run.receive({signal.__name__})`.")
+    return {signal.__name__: exchanged_encoding(signal, f"{signal.__name__} cannot be a signal")}
 
 
 def _earlier_digests(value: object) -> Iterator[bytes]:

@@ -13,9 +13,9 @@ from tests.compatibility.history import PROJECT, unpack_release, with_previous
 pytestmark = pytest.mark.slow
 
 
-def play(release, directory, part):
+def play(release, directory, part, program="two_releases.py"):
     done = subprocess.run(
-        [sys.executable, Path(__file__).with_name("two_releases.py"), f"sqlite:///{directory}/runs.db", part],
+        [sys.executable, Path(__file__).with_name(program), f"sqlite:///{directory}/runs.db", part],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": str(release)},
         capture_output=True,
@@ -52,3 +52,21 @@ def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, 
     assert play(first, tmp_path, "start") == [["child compensated", "first", "nag"], []]
     assert play(second, tmp_path, "signal") == [[], ["refused", "done", "done"]]
     assert play(first, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
+
+
+def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
+    released = unpack_release("0.7.0", tmp_path / "0.7.0")
+    assert play(released, tmp_path, "start", "changed_rules.py") == [["2.66", "cancelled"], ["waiting"] * 4]
+    [key], _ = play(PROJECT, tmp_path, "continue", "changed_rules.py")
+    assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
+
+
+def test_after_a_rollback_0_7_0_holds_the_runs_that_it_would_misread_and_keeps_step_keys(tmp_path):
+    released = unpack_release("0.7.0", tmp_path / "0.7.0")
+    assert play(PROJECT, tmp_path, "start", "changed_rules.py") == [["2.67"], ["waiting"] * 4]
+    effects, ends = play(released, tmp_path, "continue", "changed_rules.py")
+    assert ends[:2] == ["held", "held"]
+    # It cuts the cleanup short, as it always has.
+    [cancelled, key] = effects
+    assert cancelled == "cancelled"
+    assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["accepted", "2.67", "went on", "renewed"]]

@@ -17,11 +17,13 @@ from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
+from weakref import ref
 from zlib import crc32
 
 from actorkit._util.bare_loop import BareLoop, Reach
 from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
 from actorkit.workflow.function.generators import Generators
+from actorkit.workflow.function.tasks import FunctionTask, report_error
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -45,7 +47,10 @@ class Scheduled(asyncio.TimerHandle):
     """The handle that ``call_soon`` and ``call_at`` return."""
 
     # The base class is only for isinstance checks. None of its implementation is used.
-    __slots__ = ("ahead_us", "args", "callback", "context", "in_finally", "in_handler", "when_us")
+    __slots__ = ("ahead_us", "args", "callback", "context", "in_finally", "in_handler", "origin", "when_us")
+
+    origin: tuple[int, str]
+    """For a timer, the time at which it was set, and the place in the user's code or ""."""
 
     def __init__(
         self, callback: Callable[..., object], args: tuple[Any, ...], context: Context, when_us: int = 0
@@ -76,31 +81,13 @@ class Scheduled(asyncio.TimerHandle):
         return self is other
 
 
-class _Task(asyncio.Task[T]):
-    """A task that is hashed by its number, so that sets of tasks, as in ``asyncio.wait``, have a repeatable order."""
-
-    creators: frozenset[CodeType] = frozenset()
-
-    def __init__(self, coroutine: Any, number: int, **options: Any) -> None:
-        # Set the number first, because asyncio's constructor puts the task into a set.
-        self._number = number
-        super().__init__(coroutine, **options)
-
-    def __hash__(self) -> int:
-        return self._number
-
-    def cancel(self, msg: Any = None) -> bool:
-        # A TaskGroup cancels its tasks while it handles the error that ends it.
-        cast("DeterministicLoop", self.get_loop()).note_error(sys.exception())
-        return super().cancel(msg)
-
-
 class DeterministicLoop(BareLoop):
     """Runs the tasks of one workflow function until all of them wait."""
 
     def __init__(self, owner: object, name: str, rules: int) -> None:
         """Create the loop for the execution ``owner`` of the run ``name``. ``rules`` is the replay rules' version."""
         self.owner = owner
+        self.name = name
         self.now_us = 0
         self.ahead_us = 0
         """How far ``now_us`` is ahead of a wall clock that was set back. New timers are due that much earlier."""
@@ -112,13 +99,19 @@ class DeterministicLoop(BareLoop):
         """Called with each error that is seen propagating through the workflow function."""
         self.on_handler_timer: Callable[[Scheduled, BaseException], None] = _nothing
         """Called when an ``except`` or ``finally`` block starts a timer, with the error that it handles."""
-        self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
+        self.has_new_wait: Callable[[], object] = _nothing
+        """Returns whether the function has begun to wait for a signal since the newest outcome."""
+        self.spared: dict[asyncio.Task[Any], None] = {}
+        """The tasks that are cancelled as soon as no task is cleaning up after an earlier cancellation."""
+        self.failed: list[ref[FunctionTask[Any]]] = []
+        """The tasks that have ended with an error, until the execution takes them."""
+        self.tasks: dict[FunctionTask[Any], BaseException | None] = {}
         """The unfinished tasks, oldest first, each with the exception that was being handled when it was created."""
         self.cleanups: dict[asyncio.Task[Any], None] = {}
         """The cleanup tasks. When the run ends, it waits for them instead of cancelling them."""
         self.generators = Generators()
         self.generators.close = self._close_generator
-        self._rules = rules
+        self.rules = rules
         self._outer_finalizer: Callable[[AsyncGenerator[Any, Any]], None] | None = None
         self._outer_error: BaseException | None = None
         self._made_ahead: dict[object, asyncio.Task[Any]] = {}
@@ -151,7 +144,12 @@ class DeterministicLoop(BareLoop):
         try:
             for _ in range(_CALLS_UNTIL_WAITING_MAX):
                 if not ready:
-                    return
+                    if not self.spared or self.is_cleaning_up:
+                        return
+                    for task in self.spared:
+                        task.cancel()
+                    self.spared.clear()
+                    continue
                 call = ready.popleft()
                 if call.callback is not None:
                     call.context.run(call.callback, *call.args)
@@ -162,6 +160,10 @@ class DeterministicLoop(BareLoop):
             "The workflow function is in a busy loop that never waits for a step, a signal or a timer. Await one of "
             "these in the loop."
         )
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        return any(task.is_cleaning_up for task in self.tasks)
 
     @property
     def next_timer_us(self) -> int | None:
@@ -205,7 +207,7 @@ class DeterministicLoop(BareLoop):
         if error is not None and error is not self._outer_error:
             return error
         task = asyncio.current_task(self)
-        return None if task is None else self.tasks.get(task)
+        return self.tasks.get(task) if isinstance(task, FunctionTask) else None
 
     def note_error(self, error: BaseException | None) -> None:
         if error is not None and error is not self._outer_error:
@@ -220,7 +222,7 @@ class DeterministicLoop(BareLoop):
         while True:
             if self.cleanups:
                 await asyncio.wait(list(self.cleanups))
-            elif self._rules > 1 and self.generators:
+            elif self.rules > 1 and self.generators:
                 for generator in self.generators.take_all():
                     self._close_generator(generator)
             else:
@@ -229,7 +231,7 @@ class DeterministicLoop(BareLoop):
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> bool:
         if function_loop() is not self:
             return False
-        if self._rules > 1:
+        if self.rules > 1:
             self.clean_up(_closed(generator))
         elif self._outer_finalizer is not None:
             self._outer_finalizer(generator)
@@ -237,7 +239,8 @@ class DeterministicLoop(BareLoop):
 
     def drop(self) -> None:
         """Cancel and discard all tasks. The caller must make sure that their ``finally`` blocks have no effect."""
-        self.on_clock = self.on_error = self.on_handler_timer = _nothing
+        self.on_clock = self.on_error = self.on_handler_timer = self.has_new_wait = _nothing
+        self.spared.clear()
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
         for _ in range(_DROP_ROUNDS):
@@ -274,7 +277,13 @@ class DeterministicLoop(BareLoop):
     def call_soon(
         self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
-        call = Scheduled(callback, args, copy_context() if context is None else context)
+        if context is None:
+            context = copy_context()
+            timeout = getattr(callback, "__self__", None)
+            if isinstance(timeout, asyncio.Timeout):
+                # Its deadline has passed.
+                return self.call_at(timeout.when() or 0, callback, *args, context=context)
+        call = Scheduled(callback, args, context)
         self._ready.append(call)
         return call
 
@@ -288,15 +297,36 @@ class DeterministicLoop(BareLoop):
     ) -> asyncio.TimerHandle:
         when_us = round(min(max(when * 1e6, 0), NEVER_US))
         call = Scheduled(callback, args, copy_context() if context is None else context, when_us)
-        if when_us <= self.now_us:
-            self._ready.append(call)
+        if when_us > self.now_us:
+            self._add_timer(call)
+        elif self.rules > 3:
+            self.call_soon(self._expire, call, context=Context())
         else:
-            self._number += 1
-            call.ahead_us = self.ahead_us
-            heappush(self.timers, (when_us, self._number, call))
-            if (error := self.handled_error()) is not None:
-                self.on_handler_timer(call, error)
+            self._ready.append(call)
         return call
+
+    def _add_timer(self, call: Scheduled) -> None:
+        self._number += 1
+        call.ahead_us = self.ahead_us
+        call.origin = self.now_us, _users_place()
+        heappush(self.timers, (call.when_us, self._number, call))
+        if (error := self.handled_error()) is not None:
+            self.on_handler_timer(call, error)
+
+    def _expire(self, call: Scheduled) -> None:
+        """Fire a timer that was set for the past, unless a signal may have come before its deadline.
+
+        In that case an outcome fires it, so ``signals`` decides which comes first. The history gets that outcome even
+        if the signal wins. A node with earlier rules then holds the run, where it would drop the signal.
+        """
+        if call.cancelled():
+            return
+        if self.has_new_wait():
+            self._add_timer(Scheduled(self._ready.append, (call,), Context(), call.when_us))
+        elif any(task.is_about_to_wait for task in self.tasks):
+            self.call_soon(self._expire, call, context=Context())
+        else:
+            self._ready.appendleft(call)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -327,7 +357,7 @@ class DeterministicLoop(BareLoop):
                 if asyncio.iscoroutine(each) and each not in self._made_ahead:
                     self._made_ahead[each] = self._make_task(each)
             return True
-        if self._rules > 1:
+        if self.rules > 1:
             raise TypeError(
                 f"asyncio.as_completed would start the items of this {kind.__name__} in another order on each replay. "
                 "Give it a list of coroutines, or tasks."
@@ -339,7 +369,7 @@ class DeterministicLoop(BareLoop):
     ) -> asyncio.Task[Any]:
         self._number += 1
         options.pop("eager_start", None)
-        task: _Task[Any] = _Task(
+        task: FunctionTask[Any] = FunctionTask(
             coro, self._number, loop=self, name=name, context=copy_context() if context is None else context, **options
         )
         if self.tasks and current_loop() is self:
@@ -348,14 +378,17 @@ class DeterministicLoop(BareLoop):
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _ended(self, task: FunctionTask[Any]) -> None:
         self.tasks.pop(task, None)
         self.cleanups.pop(task, None)
-        if not task.cancelled():
-            self.note_error(task.exception())
+        error = task.peek()
+        if error is not None:
+            self.note_error(error)
+            self.failed.append(ref(task))
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignore failures of tasks that are not awaited. A workflow function sees a failure by awaiting its task."""
+        """Report the error of a future that was never awaited, such as that of ``gather``. Tasks report their own."""
+        report_error(self, context["message"], context.get("exception"))
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(
@@ -407,7 +440,7 @@ def callers() -> list[CodeType]:
 def task_creators() -> frozenset[CodeType]:
     """Return the code objects that were on the call stack when the current task, or an ancestor of it, was created."""
     task = asyncio.current_task()
-    return task.creators if isinstance(task, _Task) else frozenset()
+    return task.creators if isinstance(task, FunctionTask) else frozenset()
 
 
 def _given_to_as_completed(frame: FrameType | None) -> object:
@@ -421,6 +454,16 @@ def _given_to_as_completed(frame: FrameType | None) -> object:
             return frame.f_locals.get(argument, ())
         frame = frame.f_back
     return None
+
+
+def _users_place() -> str:
+    """Return the file and line from which the current task has called asyncio, or "" for a task of asyncio's own."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
+        if not frame.f_globals.get("__name__", "").startswith(("actorkit.", "asyncio.")):
+            return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+        frame = frame.f_back
+    return ""
 
 
 async def _closed(generator: AsyncGenerator[Any, Any]) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.function.compensations import Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, encode_checked_rejection
@@ -69,6 +70,8 @@ class Execution(Protocol):
     loop: DeterministicLoop
     compensations: Compensations
     ending: Ending | None
+    open: dict[tuple[str, int], Step[Any]]
+    cut_off: list[Step[Any]]
     outcome_count: int
     winds_up_since: int | None
     committed: bool
@@ -82,6 +85,7 @@ def function_ended(execution: Execution, main: asyncio.Task[Any]) -> None:
         return
     error = CancelledError() if main.cancelled() else main.exception()
     ending: Ending
+    execution.is_cancelled_late |= main in execution.loop.spared
     if error is None and execution.loop.again_us is not None:
         execution.ending = Failed(RuntimeError(AGAIN_IS_LOST))
         return
@@ -110,12 +114,21 @@ def _conclude(execution: Execution, ending: Ending) -> None:
     if (
         execution.loop.tasks
         or execution.loop.generators
+        or execution.loop.spared
         or any(compensate_all or not each.taken for each in execution.compensations.stack)
     ):
         unwinding = execution.loop.create_task(_unwind(execution, ending))
         unwinding.add_done_callback(lambda task: _unwound(execution, task, ending))
     else:
+        _note_open_steps(execution, ending)
         execution.ending = ending
+
+
+def _note_open_steps(execution: Execution, ending: Ending) -> None:
+    execution.cut_off = []
+    if not isinstance(ending, FunctionRejected):
+        steps = execution.open.values()
+        execution.cut_off = [each for each in steps if not each.is_abandoned and not isinstance(each.work, Wait)]
 
 
 def _unwound(execution: Execution, unwinding: asyncio.Task[None], ending: Ending) -> None:
@@ -132,8 +145,13 @@ async def _unwind(execution: Execution, ending: Ending) -> None:
     """Cancel the remaining tasks, and run the compensations that are due, newest first."""
     loop = execution.loop
     left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
+    _note_open_steps(execution, ending)
     for task in left:
-        task.cancel()
+        if loop.rules > 3 and (task.cancelling() or isinstance(loop.tasks[task], CancelledError)):
+            # The task may be cleaning up, or work for one that is.
+            loop.spared[task] = None
+        else:
+            task.cancel()
     if left:
         await asyncio.wait(left)
     await loop.finish_cleanups()

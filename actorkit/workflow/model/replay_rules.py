@@ -2,7 +2,7 @@
 
 from typing import Final
 
-RULES: Final = 3
+RULES: Final = 4
 """The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
 
 1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
@@ -11,4 +11,8 @@ RULES: Final = 3
    the run. ``as_completed`` rejects coroutines that have no order.
 3. ``publish`` in the workflow function publishes, as ``Run.publish`` does. A closure that changes a variable of the
    workflow function holds the run.
+4. A cancellation waits for the cleanup after an earlier one. A signal that came in time beats a deadline that had
+   passed when its wait began. The function computes in the node's ``decimal`` context.
 """
+COMMON_RULES: Final = 3
+"""The rules of releases 0.3.0 to 0.7.0. New runs get them while such a node may take them over."""

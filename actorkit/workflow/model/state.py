@@ -156,7 +156,7 @@ class RunState(State):
         self.job_turn = job_turn(event.arguments)
         self.first_event = event if event.at == 1 and len(event.arguments) <= _KEPT_ARGUMENTS_MAX_BYTES else None
         self._run()
-        self.began_at, self.rules, self.outcome_count, self.chain = event.at, event.rules, 0, b""
+        self.began_at, self.rules, self.outcome_count, self.chain = event.at, event.replay_rules, 0, b""
         self.committed, self.waits, self.from_function, self.tickets = False, (), 0, ()
         self.began_us, self.began_seed, self.removals = event.now_us, event.seed, event.removals
         if event.parent:
@@ -363,6 +363,10 @@ class RunState(State):
     def is_queued(self) -> bool:
         """True if the run may have a place in the queue of a pool or a limit."""
         return bool(self.tickets) or any(is_permit(name) for name, _ in self.waits)
+
+    def awaits(self, signal: PendingSignal) -> bool:
+        """Return True for a cancellation, and for a signal that one of the stored waits takes."""
+        return not signal.name or (signal.name, b"") in self.waits or (signal.name, signal.about) in self.waits
 
     def has_ticket(self, id: int) -> bool:
         return any(each == id for _, each in self.tickets)

@@ -31,6 +31,7 @@ from actorkit.workflow.model.outcomes import StepOutcome, encode_checked_rejecti
 from actorkit.workflow.model.queueing import is_permit
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.replaying.defects import Suspects
+from actorkit.workflow.replaying.rewinding import listed
 from actorkit.workflow.runner.step_dispatcher import StepDispatcher
 
 _log = structlog.get_logger("actorkit.workflow")
@@ -148,6 +149,12 @@ class Delivery:
         """
         counted = execution.outcome_count - max(self.extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._steps.is_busy and self.signals.cancel is None
+
+    def log_cut_off(self, execution: FunctionExecution) -> None:
+        keys = [step.key for step in execution.cut_off if step.is_abandoned or step.outcome is None]
+        if keys:
+            hint = "The function has ended while its tasks awaited these steps. Await the tasks, or cancel them."
+            _log.warning("workflow.steps_cut_off", run=execution.name, steps=listed(keys), hint=hint)
 
     def log_unreceived(self) -> None:
         # Leave out the grants of limits. Their names have brackets, which no class name has.

@@ -154,6 +154,8 @@ class RunEntity(
             raise Rejected(
                 f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
             )
+        elif state.is_over:
+            self._warn_of_earlier_child()
         return state.is_over
 
     @command
@@ -639,7 +641,7 @@ class RunEntity(
             return Phase.RUNNING
         is_exhausted = progress.phase == Phase.HELD and cause_of_hold(progress.activity.why) is HoldCause.EXHAUSTED
         takes_signals = is_waiting or is_exhausted
-        if takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals))):
+        if takes_signals and (progress.resumes != state.resumes or any(map(state.awaits, state.signals))):
             return Phase.RUNNING
         if is_waiting and progress.tickets and self._has_lost_ticket:
             # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.

@@ -6,6 +6,7 @@ from actorkit.workflow.attempt.step_progress import shown_progress
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.messages import Activity, RunStatus
 from actorkit.workflow.model.state import Phase, RunState
+from actorkit.workflow.model.texts import storable
 from actorkit.workflow.storage.environment import LiveRun, RunEnvironment
 from actorkit.workflow.storage.progress_events import has_cancel
 
@@ -17,6 +18,14 @@ def paused_text(subject: str, reason: str) -> str:
 def shows_pause(status: RunStatus) -> bool:
     """Return whether the run is paused, or has a pause of its own that ``status_of`` lists after another reason."""
     return status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
+
+
+def _unmatched_text(state: RunState) -> str:
+    """Name the pending signals that no wait takes. Requests and permits have no names of classes."""
+    names = {each.name: None for each in state.signals if each.name.isidentifier() and not state.awaits(each)}
+    if not names:
+        return ""
+    return storable(f"no wait matches the class and about= of these pending signals: {', '.join(names)}")
 
 
 def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment, workflow: str) -> RunStatus:
@@ -31,6 +40,8 @@ def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment
         reasons.append(paused_text("the run", state.pause))
     if state.phase in (Phase.HELD, Phase.PAUSED) and has_cancel(state.signals):
         reasons.append(f"the run was cancelled, which takes effect once it is no longer {state.phase}")
+    if state.signals and any(name.isidentifier() for name, _ in state.waits):
+        reasons.append(_unmatched_text(state))
     attributes = state.attributes
     return RunStatus(
         state.phase,

@@ -10,6 +10,7 @@ import msgspec
 
 from actorkit.errors import Rejected
 from actorkit.journal.protocols import RunNote
+from actorkit.logs import get_logger
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import current_decision
@@ -44,7 +45,7 @@ from actorkit.workflow.model.outcomes import (
     StepOutcome,
     encode_outcomes,
 )
-from actorkit.workflow.model.replay_rules import RULES
+from actorkit.workflow.model.replay_rules import COMMON_RULES, RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.storage.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
@@ -56,6 +57,8 @@ if TYPE_CHECKING:
 
 
 S = TypeVar("S", bound=RunState)
+
+_log = get_logger("actorkit.workflow")
 
 _RUNNING: Final = RunNote(Phase.RUNNING, active=True)
 _OBSERVE_AGAIN: Final = timedelta(seconds=10)
@@ -133,11 +136,6 @@ class RunTransitions(PersistentActor[S, Any]):
         is_due = 0 < state.wake_us <= current_decision().time_us
         return not is_due and not any(signal.name == name and signal.about in expected for signal in state.signals)
 
-    def _is_awaited(self, signal: PendingSignal) -> bool:
-        return not signal.name or any(
-            name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
-        )
-
     def _begin(
         self,
         beginning: Beginning,
@@ -178,6 +176,12 @@ class RunTransitions(PersistentActor[S, Any]):
         if protocol >= Since.KEY_SCOPES:
             scope = key_scope(at, keys.seed, is_first_of_id=not state.phase and not keys.salted)
 
+        rules = RULES
+        if fork is not None:
+            rules = fork.rules
+        elif protocol < Since.REPLAY_RULES_4:
+            rules = COMMON_RULES
+
         began = Began(
             version=version,
             arguments=beginning.arguments,
@@ -185,7 +189,8 @@ class RunTransitions(PersistentActor[S, Any]):
             seed=keys.seed,
             at=at,
             now_us=decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0),
-            rules=RULES,
+            rules=min(rules, COMMON_RULES),
+            later_rules=rules if rules > COMMON_RULES else 0,
             cause=cause,
             salted=keys.salted,
             parent=parent if has_retention else "",
@@ -205,6 +210,13 @@ class RunTransitions(PersistentActor[S, Any]):
         self.emit(began)
         self._has_begun_here = True
         self._wake()
+
+    def _warn_of_earlier_child(self) -> None:
+        """Warn if the parent of this finished run has restarted, and is about to take the old result for a new one."""
+        state, trace = self.state, current_decision().call.trace
+        if state.attributes.get(PARENT) == trace.causation and state.lineage.started_by not in (None, mark_of(trace)):
+            hint = "The parent gets the earlier result, and nothing runs. For a new child, use run.new_id() as its id."
+            _log.warning("workflow.child_reused", run=trace.causation, child=self._entity.stream, hint=hint)
 
     def _version_and_digests(self, beginning: Beginning, first_digest: bytes) -> tuple[int, bytes, bytes]:
         """Return the fields ``version``, ``digest`` and ``sent_digest`` of ``Began``."""
@@ -407,7 +419,6 @@ def _inherited(began: Began, fork: ForkPlan) -> Began:
     return msgspec.structs.replace(
         began,
         version=fork.beginning.version,
-        rules=fork.rules,
         sent_digest=fork.sent_digest,
         segments=fork.segments,
         id_check=fork.id_check,

@@ -1,5 +1,6 @@
 """A request's class types both ends."""
 
+import asyncio
 from dataclasses import dataclass
 from typing import assert_type
 
@@ -9,6 +10,24 @@ from actorkit import ActorSystem, Client, Request, Run, workflow
 @dataclass
 class Rename(Request[int]):
     title: str
+
+
+@dataclass
+class Approved:
+    by: str
+
+
+@dataclass
+class Declined:
+    why: str
+
+
+async def deciding(run: Run) -> None:
+    assert_type(await run.wait(Approved), Approved)
+    assert_type(await run.wait(Approved | Declined), Approved | Declined)
+    assert_type(await run.wait(Approved | Declined | None, about=1), Approved | Declined | None)
+    assert_type(await asyncio.wait_for(run.wait(Approved | Declined), 1), Approved | Declined)
+    await run.wait(Approved("eve"))  # error
 
 
 @workflow

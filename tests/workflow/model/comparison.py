@@ -58,7 +58,7 @@ def _differences(expected, found):
             if wanted is None or got is None or wanted.what != got.what or not -1 < got.at_s - wanted.at_s < MARGIN_S:
                 lines.append(f"expected {wanted}, found {got}")
                 break
-    for aspect in ("endings", "accepted", "awaited", "answers", "attributes"):
+    for aspect in ("endings", "accepted", "awaited", "answers", "attributes", "reported"):
         wanted, got = getattr(expected, aspect), getattr(found, aspect)
         if wanted != got:
             lines.append(f"{aspect}: expected {wanted}, found {got}")

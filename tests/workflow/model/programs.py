@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
+import sys
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 from zlib import crc32
@@ -16,6 +17,7 @@ TICK_S = 100
 RETRY_S = 237
 NEVER = 99
 """A number of ticks that stands for a time beyond any date."""
+IN_BACKGROUND = "failed in the background:"
 
 Undo: TypeAlias = Literal["", "call", "step", "rejected step", "by result"]
 
@@ -54,6 +56,25 @@ class Wait(_Node):
     """Waits for a ``Ping``, or with ``about`` for an ``Approval``."""
 
     about: str = ""
+
+
+class Poll(_Node):
+    """Takes a pending ``Ping`` under a timeout of zero."""
+
+
+class Background(_Node):
+    """Executes ``part`` in a task, which may then fail. With ``before``, the task is awaited after that node."""
+
+    part: Node
+    error: Literal["", "bug", "rejection"] = ""
+    before: Node | None = None
+
+
+class Survive(_Node):
+    """Catches a cancellation, cleans up, and goes on."""
+
+    part: Node
+    cleanup: Node
 
 
 class Receive(_Node):
@@ -136,6 +157,9 @@ Node: TypeAlias = (
     Step
     | Call
     | Wait
+    | Poll
+    | Background
+    | Survive
     | Receive
     | Tag
     | Sleep
@@ -185,6 +209,13 @@ def _is_cleanup(label):
     return ".finally" in label or ".close" in label
 
 
+def _is_cancellation(error):
+    """True also for an error that a cleanup has raised while it handled a cancellation."""
+    if isinstance(error, TimeoutError) and error.__cause__ is not None:
+        return _is_cancellation(error.__cause__.__context__)
+    return error is not None and (isinstance(error, asyncio.CancelledError) or _is_cancellation(error.__context__))
+
+
 class Interpreter:
     """The workflow function. ``host`` supplies steps, entities, signals and children; everything else is asyncio."""
 
@@ -193,6 +224,10 @@ class Interpreter:
         self._job = job
         self._seen = []
         self._committed = False
+        self.cleanups = 0
+        """The number of blocks that are handling a cancellation."""
+        self.kept = []
+        """The tasks that the function means to await later."""
 
     async def run(self):
         """Returns everything that the function has seen, in order."""
@@ -232,7 +267,7 @@ class Interpreter:
             # The scenario has ended, and the garbage collector runs a ``finally`` block.
             return
         if self._job.timing.careful and isinstance(
-            node, Step | Call | Wait | Receive | Reject | Child | Garbled | Limited
+            node, Step | Call | Wait | Poll | Receive | Reject | Child | Garbled | Limited
         ):
             await asyncio.sleep(self._seconds(f"before {label}", 1))
         match node:
@@ -242,6 +277,25 @@ class Interpreter:
                 await self._do(host.call(label, self._memo, rejected), undo, label)
             case Wait(about):
                 self._seen.append(f"{label} got signal {await host.wait(about)}")
+            case Poll():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0):
+                        self._seen.append(f"{label} took signal {await host.take()}")
+                await host.settle()
+            case Background(part, error, None):
+                asyncio.create_task(self._in_background(part, error, label))  # noqa: RUF006
+            case Background(part, error, before):
+                task = asyncio.create_task(self._in_background(part, error and "rejection", label))
+                self.kept.append(task)
+                await self._execute(before, f"{label}.before")
+                await task
+            case Survive(part, cleanup):
+                try:
+                    await self._execute(part, f"{label}.s")
+                except asyncio.CancelledError:
+                    await self._clean_up(cleanup, f"{label}.finally")
+                    if asyncio.current_task() is not self._main:
+                        raise
             case Receive(part):
                 async with host.receive() as request:
                     self._seen.append(f"{label} got request {request.value.number}")
@@ -284,7 +338,7 @@ class Interpreter:
                 try:
                     await self._execute(part, f"{label}.try")
                 finally:
-                    await self._execute(cleanup, f"{label}.finally")
+                    await self._clean_up(cleanup, f"{label}.finally")
             case Pages(part, cleanup):
                 await self._read_pages(part, cleanup, label)
             case Child(program, detached, undo):
@@ -293,6 +347,20 @@ class Interpreter:
                     await host.start_child(job)
                 else:
                     await self._do(host.child(job), undo, label)
+
+    async def _clean_up(self, cleanup, label):
+        count = _is_cancellation(sys.exception())
+        self.cleanups += count
+        try:
+            await self._execute(cleanup, label)
+        finally:
+            self.cleanups -= count
+            self._host.cleanup_ended()
+
+    async def _in_background(self, part, error, label):
+        await self._execute(Catch(part), f"{label}.b")
+        if error:
+            raise {"bug": ValueError, "rejection": Rejected}[error](f"{IN_BACKGROUND} {label}")
 
     async def _do(self, call, undo, label):
         host, name = self._host, f"undo {label}"
@@ -330,7 +398,7 @@ class Interpreter:
                 yield 0
                 yield 1
             finally:
-                await self._execute(cleanup, f"{label}.close")
+                await self._clean_up(cleanup, f"{label}.close")
 
         if self._job.timing.careful:
             async with aclosing(pages()) as opened:

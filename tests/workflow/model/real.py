@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import msgspec
+from structlog.testing import capture_logs
 
 from actorkit import (
     ActorSystem,
@@ -35,7 +36,7 @@ from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.model.failures import EXHAUSTED
-from tests.workflow.model.programs import RETRY_S, Interpreter, Job, Question
+from tests.workflow.model.programs import IN_BACKGROUND, RETRY_S, Interpreter, Job, Question
 from tests.workflow.model.scenarios import (
     ATTRIBUTES,
     LAST,
@@ -173,6 +174,15 @@ class _Host:
     async def wait(self, about):
         return (await (self._run.wait(Approval, about=about) if about else self._run.wait(Ping))).number
 
+    async def take(self):
+        return (await self._run.wait(Approval | Ping)).number
+
+    async def settle(self):
+        """Only the model needs time after a signal."""
+
+    def cleanup_ended(self):
+        """The engine sees that for itself."""
+
     def receive(self):
         return self._run.receive(Question)
 
@@ -300,7 +310,10 @@ class Trial:
         global _trial
         _trial = self
         try:
-            self.loop.run_until_complete(self._supervise())
+            with capture_logs() as lines:
+                self.loop.run_until_complete(self._supervise())
+            texts = (str(line["exc_info"]) for line in lines if line["event"] == "workflow.task_failed")
+            self.observed.reported = {text for text in texts if text.startswith(IN_BACKGROUND)}
         finally:
             self._is_over = True
             for system in self._systems:
@@ -348,6 +361,8 @@ class Trial:
     def effect(self, run, what):
         self.observed.effects.append(Effect(self.loop.now_s, run, what))
         self.happened()
+        if self._scenario.replays:
+            self.loop.call_in(self.loop.world, _DOWN_S, self._strike, "eviction")
         return len(self.observed.effects) - 1
 
     # The node and its client.

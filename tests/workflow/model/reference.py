@@ -18,7 +18,7 @@ from itertools import pairwise
 
 from actorkit.errors import Rejected, SimulationStuck, StepFailed
 from actorkit.testing.simulation.loop import SimulatedLoop
-from tests.workflow.model.programs import RETRY_S, TICK_S, Interpreter, Job, Question
+from tests.workflow.model.programs import IN_BACKGROUND, RETRY_S, TICK_S, Interpreter, Job, Question
 from tests.workflow.model.scenarios import (
     ATTRIBUTES,
     MAIN,
@@ -66,6 +66,9 @@ class _Loop(SimulatedLoop):
         task = super().create_task(coro, **options)
         if "context" not in options and (execution := _current.get()) is not None:
             execution.tasks.append(task)
+            error = sys.exception()
+            if isinstance(error, asyncio.CancelledError) or (not error and asyncio.current_task() in execution.helpers):
+                execution.helpers.add(task)
         return task
 
     def call_at(self, when, callback, *args, context=None):
@@ -189,6 +192,7 @@ class Model:
         phase, result = observed.endings[MAIN]
         observed.awaited = {"open": None, "done": result}.get(phase, "rejected")
         observed.attributes = {id: run.attributes for id, run in self.runs.items()}
+        observed.reported = {text for execution in self.executions for text in execution.unretrieved()}
         # The blocks that are still open answer their requests when the loop is closed.
         self.observed, ambiguity = deepcopy(observed), self.ambiguity
         self.loop.close()
@@ -333,6 +337,11 @@ class _Execution:
         self.gate = run.gate
         self.beginning = job, run.attributes
         self.tasks = []
+        self.helpers = set()
+        """The tasks that a cleanup has created."""
+        self._spared = []
+        self._was_cancelled = self._has_ended = False
+        self._interpreter = Interpreter(self, job)
         self.waits = []
         self._cancelled_late = False
         self._model = run.model
@@ -351,14 +360,35 @@ class _Execution:
         return True
 
     def _cancel(self):
-        if not self._main.cancel():
+        if self._was_cancelled and self._interpreter.cleanups and not self._main.done():
+            self._spared.append(self._main)
+        elif not self._main.cancel():
             self._cancelled_late = True
+        self._was_cancelled = True
+
+    def cleanup_ended(self):
+        """Unlike asyncio, the engine lets a cleanup end before it cancels a task again."""
+        if self._spared and not self.is_over:
+            self._model.loop.pause_for(_LATENCY_S / 100).add_done_callback(self._cancel_spared)
+
+    def _cancel_spared(self, _):
+        if not self._interpreter.cleanups:
+            for task in dict.fromkeys(self._spared):
+                task.cancel()
+            self._spared.clear()
+
+    def unretrieved(self):
+        """The errors that asyncio logs when it drops their tasks."""
+        dropped = (task for task in self.tasks if self._has_ended or task not in self._interpreter.kept)
+        texts = [str(task.exception()) for task in dropped if task._log_traceback]
+        return [text for text in texts if text.startswith(IN_BACKGROUND)]
 
     async def execute(self):
         """Returns the phase, and the result or the next job."""
         _current.set(self)
-        self._main = asyncio.create_task(Interpreter(self, self._job).run())
+        self._main = asyncio.create_task(self._interpreter.run())
         await asyncio.wait([self._main])
+        self._cancelled_late |= self._main in self._spared
         try:
             phase, result = "done", self._main.result()
         except _Again as again:
@@ -367,7 +397,11 @@ class _Execution:
             phase, result = "refused", None
         while left := [task for task in self.tasks if not task.done()]:
             for task in left:
-                task.cancel()
+                if task.cancelling() or task in self.helpers:
+                    self._spared.append(task)
+                else:
+                    task.cancel()
+            self.cleanup_ended()
             await asyncio.wait(left)
         if self._abandoned_children:
             await asyncio.wait(self._abandoned_children)
@@ -377,6 +411,7 @@ class _Execution:
             self._compensations = [entry for entry in self._compensations if entry.taken]
             phase, result = "refused", None
             complete &= await self._compensate(everything=True)
+        self._has_ended = True
         return "stuck" if phase == "refused" and not complete else phase, result
 
     async def _compensate(self, *, everything):
@@ -456,6 +491,14 @@ class _Execution:
         return label
 
     async def wait(self, about):
+        value = await self.take(about)
+        await self.settle()
+        return value
+
+    def settle(self):
+        return self._latency("signal")
+
+    async def take(self, about=""):
         signals = self.run.signals
         stored = next((signal for signal in signals if signal[0] == about), None)
         if stored is not None:
@@ -465,7 +508,6 @@ class _Execution:
             future = self._model.loop.create_future()
             self.waits.append((about, future))
             value = await future
-        await self._latency("signal")
         return value
 
     def receive(self):

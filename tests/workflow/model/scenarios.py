@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from tests.workflow.model.programs import (
     NEVER,
+    Background,
     Bug,
     Call,
     Catch,
@@ -18,12 +19,14 @@ from tests.workflow.model.programs import (
     Limited,
     Pages,
     Parallel,
+    Poll,
     Program,
     Receive,
     Reject,
     Series,
     Sleep,
     Step,
+    Survive,
     Tag,
     Timeout,
     Wait,
@@ -128,6 +131,8 @@ class Scenario(_Data):
     parks: bool = False
     """True: every waiting run keeps its execution, however short its history is."""
     race: Race | None = None
+    replays: bool = False
+    """True: the run is evicted after each effect."""
 
 
 class Effect(NamedTuple):
@@ -151,6 +156,8 @@ class Observed(msgspec.Struct):
     answers: dict[int, str] = {}
     """The answer to each request that has one, by its index."""
     attributes: dict[str, dict[str, str]] = {}
+    reported: set[str] = set()
+    """The errors of ``Background`` tasks that were reported as never retrieved."""
 
 
 def _tuples(items, fewest, most):
@@ -249,6 +256,40 @@ def steered_scenarios(draw, depth=1):
     script += [kind(draw(tick), draw(st.booleans())) for kind in (Terminate, Fork) if draw(st.integers(0, 3)) == 3]
     faults, linger_s = draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0]))
     return Scenario(program, tuple(script), faults, linger_s, parks=draw(st.booleans()))
+
+
+def _plain_node(draw, depth):
+    branches = [Series, Series, Parallel, Timeout, Catch, Finally, Finally, Survive, Background, Background]
+    kind = draw(st.sampled_from([*branches * depth, Step, Step, Step, Wait, Poll, Poll, Sleep, Reject]))
+
+    def part():
+        return _plain_node(draw, depth - 1)
+
+    if kind is Step:
+        return Step(draw(_ticks), draw(st.sampled_from(["ok", "ok", "ok", "rejected"])))
+    if kind is Series:
+        return Series((part(), part()))
+    if kind is Parallel:
+        return Parallel(draw(_how), (part(), part()))
+    if kind is Timeout:
+        return Catch(Timeout(draw(_ticks), part()))
+    if kind is Catch:
+        return Catch(part())
+    if kind is Finally or kind is Survive:
+        return kind(part(), Step(draw(_ticks)) if draw(st.booleans()) else part())
+    if kind is Background:
+        error = draw(st.sampled_from(["bug", "rejection", ""]))
+        return Background(part(), error, part() if draw(st.booleans()) else None)
+    return kind()
+
+
+@st.composite
+def plain_scenarios(draw, depth=2):
+    """Tasks, timeouts, signals, errors and cancellations, with a replay at each step."""
+    program = Program(Series((_plain_node(draw, depth), _plain_node(draw, depth), Step(3))))
+    script = [Signal(draw(st.integers(0, 6))) for _ in range(draw(st.integers(0, 3)))]
+    script += [Cancel(draw(st.integers(0, 5))) for _ in range(draw(st.integers(0, 3)))]
+    return Scenario(program, tuple(script), linger_s=0.001, replays=True)
 
 
 @st.composite

@@ -20,7 +20,7 @@ from tests.workflow.model.programs import (
     Timeout,
     Wait,
 )
-from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios, steered_scenarios
+from tests.workflow.model.scenarios import Cancel, Scenario, plain_scenarios, races, scenarios, steered_scenarios
 
 pytestmark = pytest.mark.thorough
 
@@ -46,6 +46,13 @@ def check(scenario):
 # A cancellation after the function has returned.
 @example(Scenario(Program(Series((Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))))), (Cancel(4),)))
 def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
+    check(scenario)
+
+
+@pytest.mark.verifies("P15")
+@settings(_generous, max_examples=30)
+@given(plain_scenarios())
+def test_results_and_reported_errors_are_those_of_asyncio_with_a_replay_at_each_step(scenario):
     check(scenario)
 
 
@@ -77,6 +84,6 @@ def test_an_action_that_races_with_the_end_comes_either_before_or_after_it(scena
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("depth", [1, 2, 3])
-@pytest.mark.parametrize("strategy", [scenarios, steered_scenarios])
+@pytest.mark.parametrize("strategy", [scenarios, steered_scenarios, plain_scenarios])
 def test_a_wider_search_finds_no_difference(strategy, depth):
     settings(_generous, max_examples=3_000, derandomize=False)(given(strategy(depth))(check))()

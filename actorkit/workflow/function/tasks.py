@@ -1,0 +1,124 @@
+"""The tasks of a workflow function: whether one is cleaning up, and the report of an error that nothing retrieves."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+import sys
+from collections.abc import Generator
+from types import CodeType
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import structlog
+
+if TYPE_CHECKING:
+    from actorkit.workflow.function.deterministic_loop import DeterministicLoop
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("actorkit.workflow")
+
+
+class FunctionTask(asyncio.Task[T]):
+    """A task that is hashed by its number, so that sets of tasks, as in ``asyncio.wait``, have a repeatable order."""
+
+    creators: frozenset[CodeType] = frozenset()
+    _is_retrieved = False
+    """asyncio's own record of this is private, and ``cancel()`` of a failed task would clear it."""
+
+    def __init__(self, coroutine: Any, number: int, **options: Any) -> None:
+        # Set the number first, because asyncio's constructor puts the task into a set.
+        self._number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+    def cancel(self, msg: Any = None) -> bool:
+        loop = cast("DeterministicLoop", self.get_loop())
+        # A TaskGroup cancels its tasks while it handles the error that ends it.
+        loop.note_error(sys.exception())
+        if loop.rules > 3 and self.is_about_to_wait:
+            # Without a positive timeout, ``wait_for`` cancels its task before the task has begun.
+            caller = sys._getframe(2)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+            if caller.f_code is asyncio.wait_for.__code__ and caller.f_locals["timeout"] <= 0:
+                loop.call_later(caller.f_locals["timeout"], super().cancel)
+                return True
+        return super().cancel(msg)
+
+    @property
+    def is_about_to_wait(self) -> bool:
+        """True if the task was made for a call of ``run.wait``, and has not begun."""
+        coroutine = self.get_coro()
+        is_wait = inspect.iscoroutine(coroutine) and coroutine.__qualname__ == "Run.wait"
+        return is_wait and inspect.getcoroutinestate(cast("Any", coroutine)) == inspect.CORO_CREATED
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """True if the task waits in a block that handles a cancellation: ``except``, ``finally`` or an exit.
+
+        ``sys.exception()`` cannot tell: a helper that has caught an error no longer sees the one that its caller
+        handles. But a suspended coroutine keeps the error that it handles, as the last object that it refers to.
+        """
+        awaited: object = self.get_coro()
+        while awaited is not None:
+            if not _can_await(awaited):
+                # The awaitable of ``anext`` wraps a generator. That of a future wraps none.
+                awaited = next(filter(_can_await, gc.get_referents(awaited)), None)
+            elif _comes_from_cancellation(gc.get_referents(awaited)[-1]):
+                return True
+            else:
+                awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
+        return False
+
+    def __await__(self) -> Generator[Any, None, T]:
+        # A task that ends later wakes its waiter through ``result``.
+        self._is_retrieved |= self.done()
+        return super().__await__()
+
+    def result(self) -> T:
+        self._is_retrieved |= self.done()
+        return super().result()
+
+    def exception(self) -> BaseException | None:
+        self._is_retrieved |= self.done()
+        return super().exception()
+
+    def peek(self) -> BaseException | None:
+        """Return the error with which the task has ended, without retrieving it."""
+        if not self.done() or self.cancelled():
+            return None
+        return super().exception()
+
+    def report(self) -> None:
+        """Log the task's error, unless that was retrieved or logged before."""
+        if not self._is_retrieved and self.peek() is not None:
+            name = getattr(self.get_coro(), "__qualname__", "")
+            report_error(cast("DeterministicLoop", self.get_loop()), name, self.exception())
+
+    __del__ = report
+
+
+def report_error(loop: DeterministicLoop, task: str, error: BaseException | None) -> None:
+    """Log an error that the workflow function has not retrieved. A replay and a discarded execution log nothing."""
+    if isinstance(error, Exception) and loop.owner is not None and not loop.is_replaying():
+        hint = "The run goes on without this task. Await it, or create it in a TaskGroup."
+        _log.error("workflow.task_failed", run=loop.name, task=task, hint=hint, exc_info=error)
+
+
+def _can_await(value: object) -> bool:
+    return inspect.iscoroutine(value) or inspect.isasyncgen(value)
+
+
+def _comes_from_cancellation(error: object) -> bool:
+    seen: set[int] = set()
+    while isinstance(error, BaseException) and id(error) not in seen:
+        if isinstance(error, asyncio.CancelledError):
+            return True
+        seen.add(id(error))
+        if isinstance(error, TimeoutError) and isinstance(error.__cause__, asyncio.CancelledError):
+            # That cancellation was the timeout's own, and is over.
+            error = error.__cause__
+        error = error.__context__
+    return False

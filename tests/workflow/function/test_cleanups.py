@@ -1,0 +1,206 @@
+"""A cleanup after a cancellation runs to its end, and a further cancellation takes effect after it."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import Rejected, Run, RunCancelled, RunTerminated, step, workflow
+from tests.workflow.kit import act, effects, no_effects, reaches, restarted, slow, take_back
+
+__all__ = ["no_effects"]
+pytestmark = pytest.mark.each_python
+
+
+@step
+async def refuse() -> None:
+    raise Rejected("no")
+
+
+async def release():
+    await slow("released", 100)
+
+
+async def in_finally(cleanup=release):
+    try:
+        await asyncio.sleep(3600)
+    finally:
+        await cleanup()
+
+
+async def in_except():
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        await asyncio.sleep(30)
+        await release()
+        raise
+
+
+async def after_a_caught_error():
+    async def cleanup():
+        with suppress(Rejected):
+            await refuse()
+        await release()
+
+    await in_finally(cleanup)
+
+
+async def in_a_nested_handler():
+    try:
+        await asyncio.sleep(3600)
+    finally:
+        try:
+            async with asyncio.timeout(1):
+                await asyncio.sleep(2)
+        except TimeoutError:
+            await release()
+
+
+async def in_an_exit():
+    @asynccontextmanager
+    async def machine():
+        try:
+            yield
+        finally:
+            await release()
+
+    async with machine():
+        await asyncio.sleep(3600)
+
+
+async def in_a_generator():
+    async def pages():
+        yield await in_finally()
+
+    async for _ in pages():
+        pass
+
+
+async def in_an_earlier_task():
+    task = asyncio.create_task(release())
+    try:
+        await asyncio.shield(task)
+    finally:
+        await task
+
+
+async def in_an_awaited_task():
+    await asyncio.create_task(in_finally())
+
+
+async def beside_a_sleep():
+    await asyncio.gather(asyncio.sleep(3600), in_finally(lambda: asyncio.gather(release())))
+
+
+async def in_a_task_group():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(in_finally())
+
+
+SHAPES = {
+    each.__name__: each
+    for each in (
+        *(in_finally, in_except, after_a_caught_error, in_a_nested_handler, in_an_exit, in_a_generator),
+        *(in_an_earlier_task, in_an_awaited_task, beside_a_sleep, in_a_task_group),
+    )
+}
+
+
+@workflow(name="cleanups-crawl")
+async def crawl(run: Run, shape: str) -> None:
+    if shape:
+        await SHAPES[shape]()
+
+
+async def cancelled_twice(run, *args):
+    await run.start(*args)
+    for _ in range(2):
+        await asyncio.sleep(10)
+        await run.cancel()
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+async def test_a_second_cancellation_lets_the_cleanup_end(actor_system, shape):
+    run = (await actor_system()).get(crawl, "r")
+    with capture_logs() as lines:
+        await cancelled_twice(run, shape)
+        await reaches(run, "refused")
+    assert effects == ["released"]
+    assert [line for line in lines if line["log_level"] in ("warning", "error")] == []
+
+
+async def test_a_replay_spares_the_cleanup_too(actor_system):
+    system = await actor_system()
+    await cancelled_twice(system.get(crawl, "r"), "in_except")
+    await reaches(system.get(crawl, "r"), "waiting")
+    system = await restarted(actor_system, system)
+    await reaches(system.get(crawl, "r"), "refused")
+    assert effects == ["released"]
+
+
+async def test_a_second_replace_lets_the_cleanup_end(actor_system):
+    run = (await actor_system()).get(crawl, "r")
+    await run.start("in_finally")
+    for shape in ("in_except", ""):
+        await asyncio.sleep(10)
+        await run.replace(shape)
+    await run.result()
+    assert effects == ["released"]
+
+
+async def test_terminate_ends_a_cleanup(actor_system):
+    run = (await actor_system()).get(crawl, "r")
+    await cancelled_twice(run, "in_finally")
+    await run.terminate()
+    with pytest.raises(RunTerminated):
+        await run.result()
+    await asyncio.sleep(200)
+    assert effects == ["released cancelled"]
+
+
+@workflow(name="cleanups-survivor")
+async def survivor(run: Run, cleanup_s: float, then: str) -> None:
+    await run.do(act("booked"), undo=take_back)
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        await slow("released", cleanup_s)
+    if then == "again":
+        run.again(survivor, cleanup_s, then)
+    if then == "commit":
+        run.commit()
+    if then == "handles a timeout":
+        try:
+            await asyncio.wait_for(asyncio.sleep(2), 1)
+        except TimeoutError:
+            await asyncio.sleep(3600)
+    if then != "return":
+        await asyncio.sleep(3600)
+
+
+@pytest.mark.parametrize(
+    ("cleanup_s", "then"),
+    [(1, "sleep"), (1, "handles a timeout"), (100, "sleep"), (100, "return"), (100, "again"), (100, "commit")],
+)
+async def test_a_function_that_goes_on_after_a_cancellation_is_cancelled_by_the_next(actor_system, cleanup_s, then):
+    run = (await actor_system()).get(survivor, "r")
+    await cancelled_twice(run, cleanup_s, then)
+    with pytest.raises(RunCancelled):
+        await asyncio.wait_for(run.result(), 200)
+    assert effects == ["booked", "released", "not booked"]
+
+
+@workflow(name="cleanups-race")
+async def race(run: Run) -> None:
+    loser = asyncio.create_task(in_finally())
+    await act("won")
+    loser.cancel()
+
+
+async def test_a_return_waits_for_the_cleanup_of_a_cancelled_task(actor_system):
+    with capture_logs() as lines:
+        await (await actor_system()).get(race, "r")()
+    assert effects == ["won", "released"]
+    assert "workflow.steps_cut_off" not in [line["event"] for line in lines]

@@ -1,0 +1,152 @@
+"""What the log and the status say about failed tasks, steps that are cut off, reused children and longer sleeps."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import Rejected, Run, step, workflow
+from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, slow
+
+__all__ = ["no_effects"]
+pytestmark = pytest.mark.each_python
+
+
+@pytest.fixture
+def logged():
+    with capture_logs() as lines:
+        yield lambda event: [line for line in lines if line["event"] == f"workflow.{event}"]
+
+
+@step
+async def refuse() -> None:
+    raise Rejected("no")
+
+
+@workflow(name="reports-tab")
+async def tab(run: Run) -> int:
+    total = 0
+
+    async def listen():
+        nonlocal total
+        while True:
+            total += {"tea": 3}[await run.wait(str)]
+
+    listener = asyncio.create_task(listen())
+    await run.wait(bool)
+    listener.cancel()
+    return total
+
+
+async def test_a_bug_in_a_task_is_logged_at_once_and_not_by_a_replay(actor_system, logged):
+    system = await actor_system()
+    run = system.get(tab, "r")
+    await run.start()
+    for item in ("tea", "cake"):
+        await run.signal(item)
+    await reaches(run, "waiting")
+    [line] = logged("task_failed")
+    assert line["run"] == "reports-tab/r"
+    assert line["task"].endswith("listen")
+    assert isinstance(line["exc_info"], KeyError)
+    run = (await restarted(actor_system, system)).get(tab, "r")
+    await run.signal(True)
+    assert await run.result() == 3
+    assert logged("task_failed") == [line]
+
+
+@workflow(name="reports-rejected")
+async def rejected(run: Run, fate: str) -> None:
+    task = asyncio.gather(refuse()) if fate == "gathered" else asyncio.create_task(refuse())
+    if fate in ("dropped", "gathered"):
+        del task
+    await run.wait(bool)
+    if fate == "awaited":
+        with suppress(Rejected):
+            await task
+    if fate == "cancelled":
+        task.cancel()
+
+
+@pytest.mark.parametrize(
+    ("fate", "while_open", "in_all"),
+    [("dropped", 1, 1), ("gathered", 1, 1), ("kept", 0, 1), ("cancelled", 0, 1), ("awaited", 0, 0)],
+)
+async def test_a_rejection_is_logged_once_nothing_can_retrieve_it(actor_system, logged, fate, while_open, in_all):
+    system = await actor_system()
+    await system.get(rejected, "r").start(fate)
+    await reaches(system.get(rejected, "r"), "waiting")
+    run = (await restarted(actor_system, system)).get(rejected, "r")
+    assert len(logged("task_failed")) == while_open
+    await run.signal(True)
+    await run.result()
+    assert len(logged("task_failed")) == in_all
+
+
+@workflow(name="reports-order")
+async def order(run: Run, ending: str) -> None:
+    tasks = [asyncio.create_task(slow("receipt", 100)), asyncio.create_task(run.wait(bool))]
+    if ending != "at once":
+        await act("booked")
+    if ending == "cancels":
+        tasks[0].cancel()
+    if ending == "awaits":
+        await tasks[0]
+    if ending == "rejects":
+        raise Rejected("no")
+    if ending == "again":
+        run.again(order, "awaits")
+
+
+@pytest.mark.parametrize(
+    ("ending", "named"),
+    [("returns", 1), ("at once", 1), ("again", 1), ("cancels", 0), ("awaits", 0), ("rejects", 0)],
+)
+async def test_a_return_names_the_steps_that_it_cuts_off(actor_system, logged, ending, named):
+    with suppress(Rejected):
+        await (await actor_system()).get(order, "r")(ending)
+    await asyncio.sleep(1)
+    assert [line["steps"] for line in logged("steps_cut_off")] == ["slow#1"] * named
+
+
+@workflow(name="reports-poll")
+async def poll(run: Run) -> None:
+    await act("polled")
+
+
+@workflow(name="reports-watch")
+async def watch(run: Run, id: str, rounds: int) -> None:
+    child = run.get(poll, id or run.new_id())
+    await child()
+    await child()
+    if rounds > 1:
+        run.again(watch, id, rounds - 1)
+
+
+@pytest.mark.parametrize(("id", "polls", "children"), [("same", 1, {"reports-poll/same"}), ("", 2, set())])
+async def test_a_finished_child_of_an_earlier_round_is_named(actor_system, logged, id, polls, children):
+    await (await actor_system()).get(watch, "r")(id, 2)
+    assert effects == ["polled"] * polls
+    assert {line["child"] for line in logged("child_reused")} == children
+
+
+DURATION = {"s": 60}
+
+
+@workflow(name="reports-trial")
+async def trial(run: Run) -> None:
+    await asyncio.sleep(DURATION["s"])
+    await act("nudged")
+    await run.wait(bool)
+
+
+async def test_a_longer_sleep_is_named_with_its_place_and_both_durations(actor_system, monkeypatch):
+    system = await actor_system()
+    await system.get(trial, "r").start()
+    await asyncio.sleep(100)
+    monkeypatch.setitem(DURATION, "s", 3600)
+    run = (await restarted(actor_system, system)).get(trial, "r")
+    await run.signal(True)
+    place = f"{__file__}:{trial.function.__code__.co_firstlineno + 2}"
+    assert_names((await reaches(run, "held")).why, "60 s", place, "3600 s")
