@@ -10,14 +10,14 @@ from collections.abc import Generator
 from types import CodeType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-import structlog
+from actorkit.logs import get_logger
 
 if TYPE_CHECKING:
     from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 
 T = TypeVar("T")
 
-_log = structlog.get_logger("actorkit.workflow")
+_log = get_logger("actorkit.workflow")
 
 
 class FunctionTask(asyncio.Task[T]):
