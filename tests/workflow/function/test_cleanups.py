@@ -204,3 +204,22 @@ async def test_a_return_waits_for_the_cleanup_of_a_cancelled_task(actor_system):
         await (await actor_system()).get(race, "r")()
     assert effects == ["won", "released"]
     assert "workflow.steps_cut_off" not in [line["event"] for line in lines]
+
+
+@workflow(name="cleanups-stubborn")
+async def stubborn(run: Run) -> None:
+    task = asyncio.create_task(release())
+    with suppress(asyncio.CancelledError):
+        await asyncio.shield(task)
+    await task
+
+
+async def test_a_cancellation_soon_after_a_caught_one_is_not_lost(actor_system):
+    run = (await actor_system()).get(stubborn, "r")
+    await run.start()
+    for _ in range(2):
+        await asyncio.sleep(0.05)
+        await run.cancel()
+    with pytest.raises(RunCancelled):
+        await run.result()
+    assert effects == ["released cancelled"]

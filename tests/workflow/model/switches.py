@@ -23,6 +23,7 @@ from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.rewound import AfterRewind
 from actorkit.workflow.function.signals import Signals
+from actorkit.workflow.function.tasks import FunctionTask
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.runner.coordinator import RunCoordinator
 from actorkit.workflow.runner.delivery import Delivery
@@ -32,6 +33,7 @@ from actorkit.workflow.runner.task_step import TaskStep
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.model.programs import (
     NEVER,
+    Background,
     Bug,
     Call,
     Catch,
@@ -41,6 +43,7 @@ from tests.workflow.model.programs import (
     Limited,
     Pages,
     Parallel,
+    Poll,
     Program,
     Receive,
     Reject,
@@ -263,6 +266,21 @@ SWITCHES = [
         "a grandchild outlives the termination of its tree",
         Scenario(program(Child(program(Child(program(Step(5)))))), (Fork(1, force=True), Terminate(2, True))),
         edited(Sweeper._walk, "parents += children", "pass"),
+    ),
+    Switch(
+        "a second cancellation aborts a cleanup",
+        Scenario(program(Finally(Wait(), Step(5))), (Cancel(1), Cancel(3)), replays=True),
+        replaced(DeterministicLoop, "is_cleaning_up", False),
+    ),
+    Switch(
+        "a timeout of zero misses a pending signal",
+        Scenario(program(Step(3), Poll()), (Signal(1),), replays=True),
+        replaced(FunctionExecution, "_has_new_wait", lambda self: False),
+    ),
+    Switch(
+        "the error of a task is never reported",
+        Scenario(program(Background(Step(), "rejection", Series((Step(3), Reject())))), replays=True),
+        replaced(FunctionTask, "report", lambda self: None),
     ),
 ]
 
