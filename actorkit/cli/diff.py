@@ -118,11 +118,12 @@ def _listed(config: Config, key: str) -> list[str]:
     given = config.entries.get(("node", key)) or config.entries.get((key,))
     if given is None:
         return []
-    if isinstance(given.value, str):
-        return [given.value]
-    if not isinstance(given.value, list):
+    value = given.value
+    if isinstance(value, str):
+        return [value]
+    if not isinstance(value, list):
         raise ConfigError(f"{given.place} must be a list of texts in quotes.")
-    return [str(each) for each in cast("list[object]", given.value)]
+    return [str(each) for each in cast("list[object]", value)]
 
 
 def _password(url: str) -> str:

@@ -12,12 +12,15 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
-from actorkit.projection import Projections
+from actorkit.projection import Projections, ProjectionSettings
+from actorkit.projection.running import sink
 from tests.projection.node import KINDS, Counter, Kinds, Steps, Tells, Totals
 
 pytestmark = pytest.mark.slow
 
 COUNTERS = 6
+NO_GRACE = ProjectionSettings(stop_timeout_s=0)
+"""A dead process does not wait until it can store a sink's progress."""
 
 
 class Died(BaseException):
@@ -27,7 +30,7 @@ class Died(BaseException):
 async def _live_until(statement: int, system: ActorSystem, url: str, told: Path) -> bool:
     """Fills everything in a process that dies before this statement; false: it had none left."""
     with told.open("a") as file:
-        projections = Projections(system, url, [Totals, Steps, Kinds(), Tells(file)])
+        projections = Projections(system, url, [Totals, Steps, Kinds(), Tells(file)], settings=NO_GRACE)
         died, left = asyncio.Event(), statement
 
         def die(*_: Any) -> None:
@@ -49,7 +52,8 @@ async def _live_until(statement: int, system: ActorSystem, url: str, told: Path)
         return died.is_set()
 
 
-async def test_whichever_statement_is_the_last_one_each_event_counts_once(tmp_path: Path) -> None:
+async def test_whichever_statement_is_the_last_one_each_event_counts_once(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(sink, "_STORING_S", 0)
     url, told = f"sqlite:///{tmp_path}/tables.db", tmp_path / "told"
     async with ActorSystem(f"sqlite:///{tmp_path}/counters.db", shards=4) as system:
         for lives in count(1):

@@ -105,6 +105,7 @@ async def test_a_call_that_hangs_delays_no_other_entity_and_what_came_before_is_
 
 
 async def test_an_entity_that_others_have_overtaken_goes_on_after_each_restart(system, database):
+    """https://github.com/RTBHOUSE/kafka-workers/issues/19"""
     mails = Mails(taking(0.03, of="slow"))
     await put(system, "slow", range(40))
     await put(system, "quick", [0])
@@ -117,6 +118,23 @@ async def test_an_entity_that_others_have_overtaken_goes_on_after_each_restart(s
         await sinks.caught_up(mails, deadline_s=PATIENCE_S)
         assert mails.sent == {"slow": list(range(41)), "quick": [0]}
         assert await sinks.problem(mails) == ""
+
+
+async def test_a_call_that_fails_during_the_stop_is_not_skipped(system, database):
+    """https://github.com/JasperFx/marten/issues/1845"""
+
+    async def fail(id, number):
+        await asyncio.sleep(0.2)
+        raise ConnectionError
+
+    mails = Mails(fail)
+    await put(system, "a", [0, 1])
+    async with Projections(system, database, [mails]):
+        await until(lambda: mails.sent)
+    mails.wait = taking(0)
+    async with Projections(system, database, [mails]) as sinks:
+        await sinks.reached(mails, "a", deadline_s=PATIENCE_S)
+    assert mails.sent == {"a": [0, 1]}
 
 
 async def test_only_the_call_that_outlasts_the_grace_period_is_repeated(system, database):

@@ -91,7 +91,7 @@ async def warn_if_renamed(progress: Progress, output: Output, running: Collectio
     if output.telling is None:
         return
     async with progress.engine.connect() as db:
-        rows = (await db.execute(sa.select(STATE.c["name", "tables", "events"]))).all()
+        rows = (await db.execute(sa.select(STATE))).all()
     if any(row.name == output.name for row in rows):
         return
     for row in rows:
