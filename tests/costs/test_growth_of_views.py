@@ -144,13 +144,14 @@ def test_a_cold_start_does_not_read_a_long_history_again():
         cluster = await shop(clusters, 2, nodes=1)
         for _ in range(commands):
             await cluster.get(Item, "i0").stock_singly(1_000)
-        # A stop drops the snapshot that waits for the writer's pause to end.
-        await every(lambda: running(cluster)[0].system.snapshots.is_idle)
         counts = await cold_start(cluster)
         assert shown(running(cluster)[0]) == {"i0": 1_000 * commands + 1, "i1": 1}
         return counts
 
-    assert_no_growth(*at_two_sizes(scenario, 2), "reads", "records", "replayed")
+    small, large = at_two_sizes(scenario, 2)
+    assert_no_growth(small, large, "records", "replayed")
+    # Only the larger journal is worth the two reads that look for a view checkpoint.
+    assert large["reads"] <= small["reads"] + 2
 
 
 def test_deleted_entities_cost_nothing_lasting():

@@ -1,4 +1,4 @@
-"""The snapshots that wait to be stored in one partition. No I/O."""
+"""The snapshots that wait to be stored in one partition."""
 
 from __future__ import annotations
 

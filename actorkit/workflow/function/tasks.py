@@ -6,18 +6,26 @@ import asyncio
 import gc
 import inspect
 import sys
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from types import CodeType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from actorkit.logs import get_logger
-
-if TYPE_CHECKING:
-    from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 
 T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")
+
+
+class _Loop(Protocol):
+    """What a task needs of its ``DeterministicLoop``."""
+
+    name: str
+    rules: int
+    owner: Any
+    is_replaying: Callable[[], bool]
+
+    def note_error(self, error: BaseException | None) -> None: ...
 
 
 class FunctionTask(asyncio.Task[T]):
@@ -36,14 +44,14 @@ class FunctionTask(asyncio.Task[T]):
         return self._number
 
     def cancel(self, msg: Any = None) -> bool:
-        loop = cast("DeterministicLoop", self.get_loop())
+        loop = cast("_Loop", self.get_loop())
         # A TaskGroup cancels its tasks while it handles the error that ends it.
         loop.note_error(sys.exception())
         if loop.rules > 3 and self.is_about_to_wait:
             # Without a positive timeout, ``wait_for`` cancels its task before the task has begun.
             caller = sys._getframe(2)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
             if caller.f_code is asyncio.wait_for.__code__ and caller.f_locals["timeout"] <= 0:
-                loop.call_later(caller.f_locals["timeout"], super().cancel)
+                self.get_loop().call_later(caller.f_locals["timeout"], super().cancel)
                 return True
         return super().cancel(msg)
 
@@ -95,12 +103,12 @@ class FunctionTask(asyncio.Task[T]):
         """Log the task's error, unless that was retrieved or logged before."""
         if not self._is_retrieved and self.peek() is not None:
             name = getattr(self.get_coro(), "__qualname__", "")
-            report_error(cast("DeterministicLoop", self.get_loop()), name, self.exception())
+            report_error(cast("_Loop", self.get_loop()), name, self.exception())
 
     __del__ = report
 
 
-def report_error(loop: DeterministicLoop, task: str, error: BaseException | None) -> None:
+def report_error(loop: _Loop, task: str, error: BaseException | None) -> None:
     """Log an error that the workflow function has not retrieved. A replay and a discarded execution log nothing."""
     if isinstance(error, Exception) and loop.owner is not None and not loop.is_replaying():
         hint = "The run goes on without this task. Await it, or create it in a TaskGroup."
