@@ -52,6 +52,7 @@ from actorkit.persistence.indexes import by, by_each, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.state_actor import StateActor
+from actorkit.persistence.update import Update
 from actorkit.process import run
 from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View
@@ -174,6 +175,7 @@ __all__ = [
     "Transaction",
     "Unanswered",
     "Unavailable",
+    "Update",
     "Vault",
     "View",
     "Worker",

@@ -457,6 +457,9 @@ class _Target(Follower):
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
         return await self.system.runner.ends.rewind(pid, step, force=force)
 
+    def updates(self, query: Call[Any]) -> AsyncIterator[Any]:
+        return self.stream(lambda system: system.region.updates(query))
+
     def listen(self, *args: Any, **kwargs: Any) -> AsyncIterator[Part]:
         return self.stream(lambda system: system.runner.ends.listen(*args, **kwargs))
 

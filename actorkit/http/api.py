@@ -20,7 +20,8 @@ from actorkit.http.current import serving_node
 from actorkit.http.events import EventsRoute
 from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
 from actorkit.http.failures import encode_problem, log_failure, problem_of
-from actorkit.http.inputs import Deferred, invalid, read_query
+from actorkit.http.followed import FollowRoute
+from actorkit.http.inputs import Deferred, invalid
 from actorkit.http.openapi import document
 from actorkit.http.origins import Origins
 from actorkit.http.routes import Admitted, HandlerRoute, Route
@@ -37,7 +38,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
 from actorkit.readmodel.presence import Presence
-from actorkit.sharded.declaration import addressable_type_of
+from actorkit.sharded.declaration import addressable_type_of, sharded_type_of
 from actorkit.workflow.declaration import Workflow
 from actorkit.write_tokens import writes
 
@@ -64,7 +65,8 @@ class Api:
     Args:
         system: The system that executes the calls. A `Client` serves everything but views and events.
         entities: For each entity class or `ShardedActor`, the commands, queries and published methods to expose.
-        events: For each entity class, the event classes that `GET /cart/{id}/events` streams.
+        events: For each entity class, the event classes that `GET /cart/{id}/events` streams. For each
+            `ShardedActor`, the queries that clients may follow, as in `GET /room/{id}/watch?name=ann`.
         workflows: The workflows to expose, or a mapping from each to the classes of its exposed signals and requests.
         presences: The presences to expose, as views at `/presence/<name>`.
         authorize: A plain or async function that gets an `ApiCall` for every request. It returns `Allow` to admit the
@@ -91,7 +93,7 @@ class Api:
         system: ActorSystem | Client,
         *,
         entities: Mapping[type[Any], Collection[Any]] | None = None,
-        events: Mapping[type[Any], Collection[type[Event]]] | None = None,
+        events: Mapping[type[Any], Collection[type[Event] | HandlerDeclaration[Any, ..., Any]]] | None = None,
         workflows: Iterable[Workflow[..., Any]] | Mapping[Workflow[..., Any], Collection[type[Any]]] = (),
         presences: Iterable[Presence[Any]] = (),
         authorize: Callable[[ApiCall], object],
@@ -119,7 +121,11 @@ class Api:
         self._streams = Streams(settings, self._is_still_allowed)
         routes = list(self._entity_routes(entities or {}))
         for cls, listed in (events or {}).items():
-            routes.append(EventsRoute(cls, listed, self._streams, settings))
+            sharded = sharded_type_of(cls)
+            if sharded is None:
+                routes.append(EventsRoute(cls, cast("Collection[type[Event]]", listed), self._streams, settings))
+            else:
+                routes += [FollowRoute(sharded, query, self._streams, settings) for query in listed]
             self._refuse_client(f"the events of {cls.__name__}")
         for presence in presences:
             if not isinstance(presence, Presence):
@@ -281,7 +287,7 @@ class Api:
     def _arguments(self, route: Route, query: str, body: bytes | Problem) -> dict[str, Any]:
         if isinstance(body, Problem):
             raise body
-        arguments = read_query(query, route.parameters) if query or route.parameters else {}
+        arguments = route.read_query(query) if query or route.parameters else {}
         if route.body is None:
             return arguments
         decoded = route.body.read(body, self._settings)

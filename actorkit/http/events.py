@@ -20,7 +20,7 @@ from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
-from actorkit.http.streams import EVENT_STREAM, Streams, accepts_stream, data_field
+from actorkit.http.streams import Streams, data_field, require_stream
 from actorkit.ids import PersistenceId
 from actorkit.journal.removal import newest_origin
 from actorkit.node import ActorSystem
@@ -79,8 +79,7 @@ class EventsRoute(Route):
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         headers = request.call.headers
-        if not accepts_stream(headers.get("Accept", "")):
-            raise Problem(406, "not-acceptable", f"This route only streams. Send Accept: {EVENT_STREAM}.")
+        require_stream(request)
         # A browser reconnects to its first URL. The header cannot go back before an ``after`` that was authorized.
         cursor = max(
             _Cursor(request.arguments["after"]),

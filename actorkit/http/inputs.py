@@ -92,6 +92,7 @@ class Parameter(NamedTuple):
     is_list: bool = False
     is_json: bool = False
     """True if plain text would be ambiguous, as for a mapping or a union."""
+    is_required: bool = False
 
 
 def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any]:

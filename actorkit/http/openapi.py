@@ -9,8 +9,9 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
-from actorkit.http.events import CURSOR, LAST_ID_HEADER
+from actorkit.http.events import CURSOR, LAST_ID_HEADER, EventsRoute
 from actorkit.http.exchange import TOKEN_HEADER
+from actorkit.http.followed import FollowRoute
 from actorkit.http.keys import KEY_MAX_CHARS
 from actorkit.http.portable import portable
 from actorkit.http.routes import Route
@@ -96,11 +97,13 @@ def _operation(route: Route, schemas: Schemas) -> Schema:
         schema = portable(schemas.of(each.type, route.where, is_input=True))
         if each.default is not None:
             schema["default"] = each.default
-        form = {"content": {_JSON: {"schema": schema}}} if each.is_json else {"schema": schema}
+        form: Schema = {"content": {_JSON: {"schema": schema}}} if each.is_json else {"schema": schema}
+        if each.is_required:
+            form["required"] = True
         parameters.append({"in": "query", "name": name, "description": each.description} | form)
     if route.writes and not route.is_sharded:
         parameters.append(_KEY)
-    if route.kind == "events":
+    if isinstance(route, EventsRoute):
         parameters.append(_LAST_ID)
     parameters.append({"in": "header", "name": TOKEN_HEADER} | _TOKEN)
     operation: Schema = {"parameters": parameters}
@@ -126,7 +129,10 @@ def _responses(route: Route, schemas: Schemas) -> Schema:
         page["schema"]["properties"]["incomplete"] = {"type": "boolean", "description": "Entries may be missing."}
         success["description"] = f"A page. With `Accept: {EVENT_STREAM}`, events whose data is the current first page."
         success["content"] = {_JSON: page, EVENT_STREAM: page}
-    if route.kind == "events":
+    if isinstance(route, FollowRoute):
+        success["description"] = "Server-sent events with this data. A value with `is_first` replaces all earlier ones."
+        success["content"] = {EVENT_STREAM: {"schema": _record(value=schema, is_first={"type": "boolean"})}}
+    if isinstance(route, EventsRoute):
         success["description"] = "Server-sent events with this data. The id of each is the entity's version."
         success["content"] = {EVENT_STREAM: {"schema": schema}}
     if route.kind == "result":

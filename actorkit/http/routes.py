@@ -12,7 +12,7 @@ import msgspec
 
 from actorkit.http.access import Allow, ApiCall, Kind
 from actorkit.http.exchange import Exchange
-from actorkit.http.inputs import Arguments, Body, Decoded, Parameter
+from actorkit.http.inputs import Arguments, Body, Decoded, Parameter, read_query
 from actorkit.http.keys import check_key, choose_key, scoped_key, unquoted
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
@@ -88,6 +88,10 @@ class Route(ABC):
     @cached_property
     def writes(self) -> bool:
         return self.is_sharded or self.kind in ("command", "start", "signal", "request")
+
+    def read_query(self, query: str) -> dict[str, Any]:
+        """Return the arguments in a request's query string, or raise a ``Problem``."""
+        return read_query(query, self.parameters)
 
     @abstractmethod
     async def perform(self, request: Admitted) -> tuple[int, Any]:

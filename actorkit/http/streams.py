@@ -37,8 +37,11 @@ def prefers_stream(accept: str) -> bool:
     return weight > 0 and weight >= _weight(accept, "application/json", "application/*", "*/*")
 
 
-def accepts_stream(accept: str) -> bool:
-    return not accept or _weight(accept, EVENT_STREAM, "text/*", "*/*") > 0
+def require_stream(request: Admitted) -> None:
+    """Raise a ``Problem`` unless the client accepts an event stream."""
+    accept = request.call.headers.get("Accept", "")
+    if accept and _weight(accept, EVENT_STREAM, "text/*", "*/*") <= 0:
+        raise Problem(406, "not-acceptable", f"This route only streams. Send Accept: {EVENT_STREAM}.")
 
 
 def _weight(accept: str, *media_ranges: str) -> float:

@@ -100,12 +100,14 @@ _POOLS: Final = {
 _SHARDED_GAUGES: Final = {
     "instances": ("active", "Active instances of sharded actors on this node, by class."),
     "waiting_calls": ("waiting", "Calls in the mailboxes of sharded actors, by class."),
+    "followers": ("followers", "Followers of sharded actors' queries on this node, by class."),
 }
 _SHARDED_COUNTERS: Final = {
     "calls": ("calls", "Calls that sharded actors began to handle, by class."),
     "starts": ("starts", "Instances of sharded actors that were started, by class."),
     "failures": ("failures", "Unexpected exceptions in the code of sharded actors, by class."),
     "refused_calls": ("refused", "Calls to sharded actors that were refused as overload, by class."),
+    "rejoins": ("rejoins", "Repeated joins of this node's followers, each with a new first value, by class."),
 }
 _DOCUMENTS: Final = {
     "documents": ("documents", "Shards whose current read model document is on this node."),

@@ -95,6 +95,11 @@ class EntityType:
         for method in dir(cls):
             member = getattr(cls, method, None)
             if isinstance(member, HandlerDeclaration):
+                if member.has_left_hook:
+                    raise DeclarationError(
+                        f"{cls.__qualname__}.{method} has a left hook, but nobody can follow an entity's query. Use a "
+                        "ShardedActor, or a Presence."
+                    )
                 if parent is not None and getattr(parent.cls, method, None) is member:
                     signature = copy(parent.handlers[method].signature)
                     signature.where = f"{cls.__qualname__}.{method}"

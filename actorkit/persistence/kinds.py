@@ -42,6 +42,8 @@ class Kind:
     """True if the call is made on behalf of an earlier call, so that its fence is not the sending node's own."""
     is_sharded: bool = False
     """True if the call goes to a ``ShardedActor``. Nothing could deduplicate it, so it is not sent again in doubt."""
+    is_followed: bool = False
+    """True if ``Method.follow`` accepts the handler."""
 
 
 COMMAND: Final = Kind(name="command", writes=True, takes_key=True, is_sendable=True, has_method=True)

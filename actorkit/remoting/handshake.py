@@ -38,6 +38,7 @@ reports it to show that it can continue a shard's document in a new tenure, can 
 by partition, and knows the messages of presence. Version 5 adds the warm-up before a hand-off, a call's time of
 sending, and calls to sharded actors. Version 6 adds the checks of ``transact`` to a transaction's hops.
 A node reports version 7 to show that it knows version 4 of the workflows' replay rules.
+It also adds the messages of followed queries, which only the two nodes of an accepted join exchange.
 """
 
 

@@ -12,6 +12,7 @@ An instance lives on the owner of its id's shard. Its calls travel like those of
 - ``turn``: one run of the user's code, which can be cancelled or abandoned.
 - ``moves``: stops a shard's actors before the shard is handed off.
 - ``cycles``: finds actors that wait for each other. ``remote_cycles`` follows their calls across nodes.
+- ``following``: the followers of queries. ``feeds`` is the owner's side, and ``publishing`` the instance's.
 - ``fences``: gets the instances' fencing tokens from the journal.
 - ``counts``: what metrics and the console show.
 - ``settings``: ``ShardedSettings``.

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
 
 from actorkit.actor.timers import Timers
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import Method
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ class Home(Protocol):
     """The part of a ``Cell`` that an instance uses."""
 
     pid: PersistenceId
+    used_s: float
 
     @property
     def services(self) -> Any:
@@ -33,6 +35,20 @@ class Home(Protocol):
     def wake(self) -> None:
         """Let the cell look for its next work."""
         ...
+
+
+class OpenFeed(Protocol):
+    """The part of a ``Feed`` that an instance uses."""
+
+    timers: Timers
+    """They run the ``left`` hooks, and do not count towards the user's limit."""
+
+    @property
+    def is_followed(self) -> bool: ...
+
+    def publish(self, value: bytes, only: Mapping[str, Any]) -> None: ...
+
+    def close(self) -> None: ...
 
 
 class ShardedTimers:
@@ -120,7 +136,7 @@ def _check(name: str, function: object) -> None:
 class Activation:
     """The state of one instance, apart from the user's own."""
 
-    __slots__ = ("_fence", "_timers", "actor", "has_ended", "home", "is_called", "stop_reason", "stored")
+    __slots__ = ("_fence", "_timers", "actor", "feeds", "has_ended", "home", "is_called", "stop_reason", "stored")
 
     def __init__(self, home: Home, fence: int | None) -> None:
         self.home = home
@@ -133,6 +149,8 @@ class Activation:
         self._fence = fence
         self._timers: ShardedTimers | None = None
         self.has_ended = False
+        self.feeds: dict[Handler, OpenFeed] | None = None
+        """The followers of each query, once one has joined."""
 
     @property
     def fence(self) -> int:
@@ -154,6 +172,8 @@ class Activation:
 
     @property
     def is_kept_alive(self) -> bool:
+        if self.feeds and any(feed.is_followed for feed in self.feeds.values()):
+            return True
         return self._timers is not None and bool(self._timers.keeping_alive())
 
     def stop(self, reason: StopReason) -> None:
@@ -169,3 +189,6 @@ class Activation:
         self.has_ended = True
         if self._timers is not None:
             self._timers.close()
+        if self.feeds:
+            for feed in self.feeds.values():
+                feed.timers.close()

@@ -20,6 +20,7 @@ from actorkit.persistence.state import State
 from actorkit.sharded.activation import Activation, ShardedTimers, StopReason
 from actorkit.sharded.declaration import ShardedType
 from actorkit.sharded.keeper import declare_keeper
+from actorkit.sharded.publishing import OwnReference
 from actorkit.sharded.reminders import stored_call
 
 if TYPE_CHECKING:
@@ -83,8 +84,9 @@ class ShardedActor(_Typed[S]):
     The first call to an id creates its instance, without arguments, on the node that owns the id's shard. The instance
     handles one call at a time, and the calls of one sender in order. A call takes effect at most once.
 
-    The instance is stopped after `idle` without calls, 2 minutes by default, and when its shard moves or its node
-    stops. Calls are sent under the name of the class. To choose another, give ``name="device"`` in the class line.
+    The instance is stopped after `idle` without calls or followers, 2 minutes by default, and when its shard moves or
+    its node stops. Calls are sent under the name of the class. To choose another, give ``name="device"`` in the class
+    line. To push values to clients, see `Method.follow` and `Method.publish`.
     """
 
     supervision: ClassVar[SupervisionStrategy] = SupervisionStrategy()
@@ -201,7 +203,11 @@ class ShardedActor(_Typed[S]):
 
     def __itself__(self) -> Any:
         """Return the reference through which ``self.some_command(...)`` calls this actor."""
-        return self.system.get(type(self), self.entity_id)
+        assert self.__sharded_type__ is not None
+        activation = self.__activation__
+        reference = OwnReference(self.system.region, activation.home.pid, self.__sharded_type__.handlers)
+        reference.__activation__ = activation
+        return reference
 
 
 class _UnlessInherited:

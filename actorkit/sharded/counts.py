@@ -6,11 +6,15 @@ import msgspec
 
 
 class Counts(msgspec.Struct):
-    """The numbers of one class on one node. All but ``active`` and ``waiting`` count from the node's start."""
+    """The numbers of one class on one node. The first three are gauges, and the others count from its start."""
 
     active: int = 0
     waiting: int = 0
     """The calls in mailboxes."""
+    followers: int = 0
+    """The followers on this node, wherever their actors are."""
+    rejoins: int = 0
+    """How often those followers have joined again."""
     calls: int = 0
     """The calls whose handler has begun."""
     starts: int = 0

@@ -16,7 +16,7 @@ from actorkit.serialization.signatures import Signature
 
 # A query counts as a write too. Nothing keeps it from having effects, so it must not simply be run again.
 SHARDED_COMMAND: Final = Kind(name="sharded command", writes=True, is_sharded=True)
-SHARDED_QUERY: Final = Kind(name="sharded query", writes=True, is_sharded=True)
+SHARDED_QUERY: Final = Kind(name="sharded query", writes=True, is_sharded=True, is_followed=True)
 
 
 class ShardedType:
@@ -46,6 +46,27 @@ class ShardedType:
                     f"{cls.__qualname__}.{method} is @published, but no view can follow a ShardedActor. "
                     "Make it a @query, or use a Presence."
                 )
+        self.left_hooks: dict[Handler, str] = {}
+        """The name of each query's ``left`` hook."""
+        for base in reversed(cls.__mro__):
+            for method, member in vars(base).items():
+                if inspect.isfunction(member):
+                    for query in vars(member).get("__left_of__", ()):
+                        self._add_left_hook(query, method)
+
+    def _add_left_hook(self, query: str, method: str) -> None:
+        where = f"{self.cls.__qualname__}.{method}"
+        handler = self.handlers.get(query)
+        hook = getattr(self.cls, method)
+        if handler is None or not inspect.isfunction(hook):
+            raise DeclarationError(f"{where} is marked @{query}.left. Keep it a plain method, and {query} a @query.")
+        if self.left_hooks.setdefault(handler, method) != method:
+            raise DeclarationError(f"{where} is a second left hook of {query}. Override {self.left_hooks[handler]}.")
+        names = [each.name for each in handler.signature.parameters]
+        try:
+            inspect.signature(hook).bind(None, **dict.fromkeys(names))
+        except TypeError as error:
+            raise DeclarationError(f"{where} must take the parameters of {query}, {names}: {error}.") from None
 
     def _add(self, method: str, member: HandlerDeclaration[Any, ..., Any], namespace: Mapping[str, Any]) -> None:
         signature = Signature(self.cls.__qualname__, member.function, namespace)

@@ -12,7 +12,7 @@ class ShardedSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     instances_max: int = 100_000
     """The number of a node's instances above which the least recently used are stopped. Busy instances stay, and so do
-    those that a timer keeps alive. At twice this number, calls to further ids get `Overloaded`.
+    those that a timer or a follower keeps alive. At twice this number, calls to further ids get `Overloaded`.
     """
 
     mailbox_max: int = 10_000
@@ -39,6 +39,15 @@ class ShardedSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The time from the beginning of a node's stop after which its remaining instances end without `stopped` and
     without a save. The node logs their number. Keep it 15 s below the time after which the process is killed.
     """
+
+    followers_max: int = 10_000
+    """The maximum number of followers on one node. A further one gets `Overloaded`."""
+
+    unread_max_bytes: int = 1 << 20
+    """The size of a follower's unread values above which they are discarded. The follower gets a new first value."""
+
+    rejoin_timeout_s: float = 30.0
+    """How long a follower tries to reach its actor again, before its iteration raises the last error."""
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:

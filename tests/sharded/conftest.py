@@ -4,18 +4,22 @@ import pytest
 
 from actorkit import ActorSystem
 from tests.persistence.kit import LoopClock
-from tests.sharded import actors
+from tests.sharded import actors, followed
 from tests.support.loops import virtual_time
 from tests.support.selection import folder_marks
 
 pytest_itemcollected = folder_marks(pytest.mark.core)
-pytest_asyncio_loop_factories = virtual_time(except_in=("test_callers", "test_old_owner", "test_reminders_in_a_deploy"))
+pytest_asyncio_loop_factories = virtual_time(
+    except_in=("test_callers", "test_followers_outside", "test_old_owner", "test_reminders_in_a_deploy")
+)
 
 
 @pytest.fixture(autouse=True)
 def fresh_records():
     actors.seen.clear()
     actors.hooks.clear()
+    followed.published.clear()
+    followed.departures.clear()
 
 
 @pytest.fixture
