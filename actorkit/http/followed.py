@@ -35,8 +35,8 @@ class FollowRoute(Route):
         handler = declared.handlers.get(name)
         if handler is None or handler.kind is not SHARDED_QUERY or getattr(cls, name) is not query:
             raise DeclarationError(
-                f"events has {name or query!r} for {cls.__name__}, which is not one of its queries. List queries "
-                f"through their class, as in {{{cls.__name__}: [{cls.__name__}.watch]}}."
+                f"events has {name or query!r} for {cls.__name__}, which is not one of its queries. A ShardedActor "
+                f"has no events, so list the queries to follow, as in {{{cls.__name__}: [{cls.__name__}.watch]}}."
             )
         super().__init__(cls, declared.name, name, query.__doc__)
         self.returns = handler.signature.returns

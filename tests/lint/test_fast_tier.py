@@ -15,6 +15,7 @@ GUARANTEES = TESTS.parent / "docs" / "explanation" / "guarantees.md"
 
 GUARANTEES_LEFT_OUT = {"P17": "only PostgreSQL has the SQL inbox"}
 FOLDERS_LEFT_OUT = {
+    "arena": "needs real nodes and a browser",
     "catalogue": "runs its programs in several processes",
     "chat": "needs a browser",
     "compare": "tests the benchmarks",

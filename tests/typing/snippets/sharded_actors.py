@@ -7,7 +7,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, assert_type
 
-from actorkit import ActorSystem, Client, ShardedActor, State, command, query, upcasts
+from actorkit import ActorSystem, Client, ShardedActor, State, Update, command, query, upcasts
+from actorkit.http import Allow, Api
 
 T = TypeVar("T")
 
@@ -99,3 +100,32 @@ async def calls(client: Client) -> None:
     assert_type(await system.get(Device, "d17").renamed(), int)
     assert_type(client(client.get(Device, "d17").name()), str)
     await system.get(Device, "d17").send("text")  # error
+
+
+class Game(ShardedActor):
+    @query
+    async def watch(self, name: str) -> int | str:
+        return name
+
+    @watch.left
+    def leave(self, name: str) -> None: ...
+
+    @command
+    def score(self) -> None:
+        self.leave("ann")
+        self.leave(1)  # error
+        self.watch.publish(1)
+        self.watch.publish("yours", name="ann")
+        self.watch.publish(b"")  # error
+
+
+async def follows(system: ActorSystem, client: Client) -> None:
+    game = system.get(Game, "g")
+    async for update in game.watch.options(deadline_s=1).follow("ann"):
+        assert_type(update, Update[int | str])
+        assert_type(update.value, int | str)
+    for update in client.each(client.get(Game, "g").watch.follow(name="ann")):
+        assert_type(update.is_first, bool)
+    game.watch.follow(1)  # error
+    game.watch.follow()  # error
+    Api(system, events={Game: [Game.watch]}, authorize=lambda _: Allow())

@@ -1,0 +1,1 @@
+"""A multiplayer room whose players follow a sharded actor, through any restart."""
