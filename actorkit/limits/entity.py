@@ -157,7 +157,8 @@ class LimitEntity(
     @command
     def reschedule(self, id: int, late_us: int) -> int:
         """Give a holder whose step is late a new turn at the rates, ahead of the queue. Return the wait for it."""
-        state, now_us = self.state, self.context.now_us
+        state = self.state
+        now_us = self.context.now_us
         ticket = state.holders.get(id)
         if ticket is None or id in state.expiring:
             return 0
