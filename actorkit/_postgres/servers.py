@@ -20,7 +20,7 @@ import structlog
 from actorkit._postgres.address import Address, Host
 from actorkit._postgres.driver import FAILURES, MISTAKES, asyncpg, described, identifier
 from actorkit._postgres.dsn import PasswordSource
-from actorkit._postgres.session import STARTED_US, Session, log_in, open_session
+from actorkit._postgres.session import STARTED_US, Session, log_in, open_session, ping
 from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.silence import StepLimit, login_trips, round_trip_s
 from actorkit._postgres.succession import Sighting, Succession
@@ -300,8 +300,16 @@ class Servers:
             limit.allow(trips * await round_trip_s(self.address, host))
         begun_s = loop.time()
         raw = await log_in(self.address, host, self._password)
-        # A login takes at least one round trip, and a later step at most three.
-        limit.allow(min(3 * (loop.time() - begun_s), self._settings.answer_timeout_s))
+
+        def allow_steps() -> None:
+            # The attempt has taken at least one round trip, and a later step takes at most three.
+            limit.allow(min(3 * (loop.time() - begun_s), self._settings.answer_timeout_s))
+
+        allow_steps()
+        if was_slow:
+            # A nearby pooler answers a login by itself, so only a statement shows how slow its server is.
+            await ping(raw)
+            allow_steps()
         session = await open_session(raw, self.address, host)
         limit.restart()
         return session

@@ -11,6 +11,8 @@ class Link:
     port: int = 0
     delay_s: float = 0
     """The delay of each request."""
+    prompt_requests: int = 0
+    """The number of each connection's first requests that have no delay, like a login at a nearby pooler."""
     requests: int = 0
     """The number of requests so far, on all connections."""
     requests_max: float = inf
@@ -34,12 +36,15 @@ async def link_to(server):
 
     async def copy(reader, writer, *, is_request):
         is_silent = False
+        requests = 0
         with suppress(OSError):
             while data := await reader.read(1 << 16):
                 if is_request:
                     link.requests += 1
                     is_silent |= link.requests > link.requests_max
-                    await asyncio.sleep(link.delay_s)
+                    requests += 1
+                    if requests > link.prompt_requests:
+                        await asyncio.sleep(link.delay_s)
                 if not is_silent:
                     writer.write(data)
         writer.close()
