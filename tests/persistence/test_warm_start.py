@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from actorkit import PersistentActor, State, applies, command, published
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
@@ -16,7 +17,7 @@ from actorkit.journal.protocols import StoredSnapshot
 from actorkit.persistence.recovering import snapshot_queue
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.faulty_journal import FaultyJournal
-from tests.persistence.diaries import Counting, Diary, ShownDiary, check_a_restart, for_all, node, sequences
+from tests.persistence.diaries import Counting, Diary, Noted, ShownDiary, check_a_restart, for_all, node, sequences
 from tests.persistence.kit import ScriptedJournal
 from tests.support.loops import BoundedLoop
 from tests.support.waiting import until
@@ -64,6 +65,50 @@ async def test_a_view_is_filled_from_snapshots_with_shared_reads():
         assert [view.get(str(number)).value for number in range(100)] == [102] * 100
         assert 0 < store.calls["read_tails"] <= 10
         assert store.calls["read_events"] == 0
+
+
+def release(rate):
+    class Total(State):
+        total: int = 0
+
+        @applies(Noted)
+        def noted(self, event: Noted) -> None:
+            self.total += rate
+
+    class Meter(PersistentActor[Total, Noted], name="tests.warm.meter"):
+        @command
+        def note(self, events: int) -> int:
+            self.emit(*[Noted()] * events)
+            return self.state.total
+
+        @published
+        def total(self) -> int:
+            return self.state.total
+
+    return Meter
+
+
+@pytest.mark.parametrize("last_events", [30, 100])
+async def test_after_a_change_of_code_a_short_history_costs_three_reads(last_events):
+    inner = MemoryJournal()
+    old = release(1)
+    async with node(inner, old) as system:
+        for events in (100, 100, last_events):
+            await system.get(old, "0").note(events)
+            await until(lambda: system.snapshots.is_idle)
+    store = Counting(inner)
+    new = release(2)
+    async with node(store, new) as system:
+        view = system.view(new.total)
+        await view.caught_up()
+        assert view.get("0").value == 2 * (200 + last_events)
+        assert [store.calls[name] for name in ("load_snapshots", "read_stream", "read_events")] == [2, 0, 1]
+        store.calls.clear()
+        assert await system.get(new, "0").note(1) == 2 * (201 + last_events)
+        assert [store.calls[name] for name in ("load_snapshots", "read_stream", "read_events")] == [2, 0, 1]
+    async with node(inner, new) as system:
+        assert await system.get(new, "0").note(1) == 2 * (202 + last_events)
+        assert system.counters.events_replayed == 1
 
 
 # ------------------------------------------------------------------------------------------------------ the interval
