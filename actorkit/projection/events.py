@@ -122,7 +122,7 @@ def on(
     row. It may skip states that were replaced meanwhile.
 
     Args:
-        *events: The event classes to handle, or the state class of a `StateActor`.
+        *events: The event classes to handle, or the state class of a `StateActor`. List each subclass too.
         when: Handle only the events for which this function returns true.
         child: Returns the key of the child row that the event is about. A missing row begins with its defaults.
         each: Returns the items of an event that carries several children. `child` then gets an item instead of the
@@ -250,6 +250,11 @@ class Sources:
         self._prefixes: dict[str, tuple[str, ...]] = {}
         """The prefixes of the streams that have an event, by its name."""
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
+        unhandled = {event for each in chosen if not each.keeps_state for event in each.events} - handlers.keys()
+        self.skipped_subclasses = {
+            event.__name__: base.__name__ for event in unhandled for base in handlers if issubclass(event, base)
+        }
+        """The events without a method whose base class has one, each with that class."""
         for event, handler in handlers.items():
             having = [each for each in chosen if event in _handleable(each)]
             if event is Deleted:

@@ -31,6 +31,7 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.database.views import SwitchFailed, owners, show
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.outputs import Output
+from actorkit.projection.tools.admin import rebuild
 
 _log = structlog.get_logger("actorkit.projection")
 
@@ -70,7 +71,9 @@ class _Plan(NamedTuple):
     state: dict[str, Any]
     shows: bool
     converts: bool
-    """True if the view still shows JSON for columns that now have a base type."""
+    """True if the view still shows JSON for columns that now have a base type, or is missing."""
+    rebuilds: bool = False
+    """True if a table has been dropped, so that the cursors are past events that it lacks."""
 
 
 async def prepare(store: Store, progress: Progress, output: Output) -> None:
@@ -78,6 +81,9 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
 
     Raises ``ConfigurationError`` if a name is taken, or if a table exists with other columns.
     """
+    for subclass, base in output.sources.skipped_subclasses.items():
+        why = f"its method for {base} does not get the subclass {subclass}. List it in an @on too"
+        _log.warning("projection.skips_subclass", projection=output.name, why=why)
     await _create_missing(store, progress, output)
     tables = output.tables.values()
     async with progress.engine.connect() as db:
@@ -123,6 +129,9 @@ async def _create_missing(store: Store, progress: Progress, output: Output) -> N
         if plan.is_new and skips_history:
             await progress.add(db, heads)
         await db.run_sync(_carry_out, plan, progress, output)
+    if plan.rebuilds:
+        why = "a table of it was dropped, so all its tables are filled again from the first event"
+        _log.warning("projection.rebuilds", projection=output.name, version=output.version, why=why)
 
 
 def json_columns_of(db: sa.Connection, table: str, convertible: Mapping[str, str]) -> dict[str, str]:
@@ -170,7 +179,10 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
     if row.json_columns != json_columns:
         changes["json_columns"] = json_columns
     converts = row.shown and any(json_columns_of(db, view, json_columns) for view in output.tables)
-    return _Plan(False, tables, indexes, changes, row.shown and bool(added), converts)
+    lacks_view = row.shown and len(_objects(db, output.tables)) < len(output.tables)
+    rebuilds = any(table in tables for name, table in output.tables.items() if name not in added)
+    shows = row.shown and (rebuilds or bool(added))
+    return _Plan(False, tables, indexes, changes, shows, converts or lacks_view, rebuilds)
 
 
 def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress, output: Output) -> None:
@@ -183,6 +195,8 @@ def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress, output: Outpu
         db.execute(sa.insert(STATE), plan.state)
     elif plan.state:
         db.execute(sa.update(STATE).where(progress.mine(STATE)).values(plan.state))
+    if plan.rebuilds:
+        rebuild(db, progress.name, progress.version)
     if plan.shows:
         show(db, progress.name, progress.version)
     elif plan.converts:

@@ -27,6 +27,8 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
                 f"Table {table} also holds the rows of projection {other}, so {name} was not rebuilt. Drop one of the "
                 "two with `actorkit projection drop --force`, and give its table another name."
             )
+        if not sa.inspect(db).has_table(table):
+            continue  # It was dropped. The next start creates it.
         if db.dialect.name == "postgresql":
             for key, referrer in db.execute(_CASCADES, {"table": quoted(table)}):
                 if referrer.strip('"') not in tables:

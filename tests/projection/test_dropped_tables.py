@@ -1,0 +1,93 @@
+"""A table is never complete and wrong: not after it was dropped, and not in silence for a subclass of an event."""
+
+import pytest
+import sqlalchemy as sa
+from structlog.testing import capture_logs
+
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit.projection import Projection, Projections, Table, key, on
+
+pytestmark = pytest.mark.thorough
+
+
+class Sold(Event):
+    units: int
+
+
+class SoldAsGift(Sold):
+    pass
+
+
+class Sales(State):
+    @applies(Sold)
+    def sold(self, event: Sold) -> None: ...
+
+    @applies(SoldAsGift)
+    def sold_as_gift(self, event: SoldAsGift) -> None: ...
+
+
+class Article(PersistentActor[Sales, Sold | SoldAsGift]):
+    @command
+    def sell(self, units: int) -> None:
+        self.emit(Sold(units))
+
+
+class Totals(Table):
+    article: str = key()
+    units: int = 0
+
+    @on(Sold, SoldAsGift)
+    def sold(self, event: Sold) -> None:
+        self.units += event.units
+
+
+class Books(Projection):
+    credit = sa.Table("credit", sa.MetaData(), sa.Column("units", sa.Integer))
+    debit = sa.Table("debit", sa.MetaData(), sa.Column("units", sa.Integer))
+
+    @on(Sold)
+    async def sold(self, event: Sold, cause, db) -> None:
+        for table in (self.credit, self.debit):
+            await db.execute(sa.insert(table).values(units=event.units))
+
+
+async def sell(system, url, projection, units, *views, then=""):
+    """Start the projection, sell, and return the sum in each view."""
+    async with Projections(system, url, [projection]) as tables:
+        await system.get(Article, "pen").sell(units)
+        await tables.caught_up(projection, deadline_s=60)
+        assert await tables.problem(projection) == ""
+        async with tables.engine.begin() as db:
+            sums = [await db.scalar(sa.text(f"SELECT sum(units) FROM {view}")) for view in views]
+            if then:
+                if db.dialect.name == "postgresql":
+                    then += " CASCADE"
+                await db.execute(sa.text(then))
+    return sums
+
+
+@pytest.mark.parametrize(("drop", "rebuilds"), [("DROP TABLE totals_1", 1), ("DROP VIEW totals", 0)])
+async def test_what_was_dropped_comes_back_whole(url, drop, rebuilds):
+    async with ActorSystem("memory://", shards=2) as system:
+        await sell(system, url, Totals, 40, then=drop)
+        with capture_logs() as logs:
+            assert await sell(system, url, Totals, 2, "totals") == [42]
+            assert await sell(system, url, Totals, 1, "totals") == [43]
+    assert [each["event"] for each in logs].count("projection.rebuilds") == rebuilds
+
+
+async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
+    books = Books()
+    async with ActorSystem("memory://", shards=2) as system:
+        await sell(system, url, books, 40, then="DROP TABLE debit_1")
+        assert await sell(system, url, books, 2, "credit", "debit") == [42, 42]
+
+
+@pytest.mark.parametrize(("projection", "warnings"), [(Books(), 1), (Totals, 0)])
+async def test_a_skipped_subclass_is_reported(tmp_path, projection, warnings):
+    async with ActorSystem("memory://", shards=2) as system:
+        with capture_logs() as logs:
+            await sell(system, f"sqlite:///{tmp_path}/reports.db", projection, 1)
+    found = [each["why"] for each in logs if each["event"] == "projection.skips_subclass"]
+    assert len(found) == warnings
+    assert all("SoldAsGift" in each for each in found)
