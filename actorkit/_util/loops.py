@@ -15,7 +15,10 @@ running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_runn
 def elsewhere(what: str) -> RuntimeError:
     """Return the error for the use of ``what`` outside its event loop."""
     return RuntimeError(
-        f"Nothing was done, because {what} belongs to another event loop. Hand the call over, as in "
+        f"Nothing was done, because {what} belongs to another event loop. In a plain `def` route, write "
+        "anyio.from_thread.run(pool.reserve, 3) for a call, and "
+        "anyio.from_thread.run_sync(lambda: system.view(Pool.free).items()) for a view, or make the route `async def`. "
+        "From any other thread, hand the call over, as in "
         "asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop) or "
         "system.loop.call_soon_threadsafe(actor.tell, message). In a forked process, start the system after the fork."
     )

@@ -14,6 +14,7 @@ from actorkit.testing.systems import ALONE, logging_set_up
 if TYPE_CHECKING:
     from actorkit.http.asgi import Message, Receive, Send
     from actorkit.http.hosting.asgi_guard import Application
+    from actorkit.http.hosting.host import Host
 
 
 class _NoConnection(asyncio.Transport):
@@ -30,11 +31,14 @@ def hosted(app: Application, system: ActorSystem | None = None, *, body_max_byte
     """Wrap an ASGI application for a test client: `with TestClient(hosted(app)) as client`.
 
     As under `actorkit node`, `current_system()` works, and errors such as `Rejected` become problem responses.
+    A bug in a route, a command or a background task reaches the client, which raises it in the test. For tests that
+    say `TestClient(app)`, write `app.add_middleware(hosted)` in `conftest.py`.
 
     Args:
         app: The application.
-        system: Defaults to a new system in memory. Unless it is running, the lifespan starts and stops it. httpx runs
-            no lifespan, so it needs a running one: `ASGITransport(hosted(app, await actor_system()))`.
+        system: Defaults to a new, empty system in memory for each lifespan. Unless it is running, the lifespan starts
+            and stops it. httpx runs no lifespan, so it needs a running one:
+            `ASGITransport(hosted(app, await actor_system()))`.
         body_max_bytes: As `--body-max-bytes`.
     """
     # Tests without routes need not load the HTTP packages.
@@ -46,25 +50,50 @@ def hosted(app: Application, system: ActorSystem | None = None, *, body_max_byte
         from actorkit.http.hosting.starlette_errors import add_error_handlers
 
         add_error_handlers(app)
-    system = system or ActorSystem("memory://", shards=8, settings=ALONE, operations="")
-    host = Host(system, HostOptions(body_max_bytes=body_max_bytes))
+    options = HostOptions(body_max_bytes=body_max_bytes)
+    hosts: list[Host] = []
+    if system is not None:
+        hosts.append(Host(system, options))
+
+    async def run_lifespan(scope: Message, receive: Receive, send: Send) -> None:
+        if "app" in scope and "starlette" in sys.modules:
+            from actorkit.http.hosting.starlette_errors import add_error_handlers_as_middleware
+
+            add_error_handlers_as_middleware(scope["app"], app)
+        async with AsyncExitStack() as started:
+            if system is None and not any(map(_runs_here, hosts)):
+                host = Host(ActorSystem("memory://", shards=8, settings=ALONE, operations=""), options)
+                hosts.append(host)
+                started.callback(hosts.remove, host)
+            else:
+                host = max(hosts, key=_runs_here)
+            if not host.system.is_running:
+                started.enter_context(logging_set_up())
+                await started.enter_async_context(host.system)
+            await host.system.served()
+            serving_node.set(host)
+            await app(scope, receive, send)
 
     async def serve(scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
-            async with AsyncExitStack() as started:
-                if not system.is_running:
-                    started.enter_context(logging_set_up())
-                    await started.enter_async_context(system)
-                await system.served()
-                serving_node.set(host)
-                await app(scope, receive, send)
-        elif system.is_running:
-            # httpx calls from the test's own task, which must not keep the request's context variables.
-            await asyncio.create_task(GuardedRequest(host, _NoConnection(), scope, receive, send).serve(app))
-        else:
+            await run_lifespan(scope, receive, send)
+            return
+        host = max(hosts, key=_runs_here, default=None)
+        if host is None or not host.system.is_running:
             raise ConfigurationError(
                 "The system of hosted() is not running. Write `with TestClient(hosted(app)) as client`, or give httpx "
-                "`hosted(app, await actor_system())`."
+                "`hosted(app, await actor_system())`. The guide to your own routes has a conftest.py for a TestClient "
+                "without `with`."
             )
+        request = GuardedRequest(host, _NoConnection(), scope, receive, send)
+        # httpx calls from the test's own task, which must not keep the request's context variables.
+        await asyncio.create_task(request.serve(app))
+        if request.failure is not None:
+            raise request.failure
 
     return serve
+
+
+def _runs_here(host: Host) -> bool:
+    """Each open ``TestClient`` has an event loop of its own."""
+    return host.system.is_running and host.system.loop is asyncio.get_running_loop()

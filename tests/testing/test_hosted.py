@@ -7,14 +7,17 @@ from contextlib import asynccontextmanager
 from decimal import ROUND_UP, getcontext, localcontext
 
 import pytest
+from anyio import from_thread
 from httpx import ASGITransport, AsyncClient
 from starlette.applications import Starlette
-from starlette.responses import JSONResponse, StreamingResponse
+from starlette.background import BackgroundTask
+from starlette.middleware.cors import CORSMiddleware
+from starlette.responses import JSONResponse, PlainTextResponse, StreamingResponse
 from starlette.routing import Route, WebSocketRoute
 from starlette.testclient import TestClient
 
-from actorkit import ActorSystem, Rejected, State, StateActor, command, query
-from actorkit.errors import ConfigurationError
+from actorkit import ActorSystem, Rejected, State, StateActor, command, published, query
+from actorkit.errors import ConfigurationError, HandlerFailed
 from actorkit.http import current_system
 from actorkit.testing import hosted
 
@@ -30,6 +33,14 @@ class Shelf(StateActor[Units], name="hosted-shelf"):
             raise Rejected("Too few.")
         self.state.left += units
         return self.state.left
+
+    @published
+    def left(self) -> int:
+        return self.state.left
+
+    @command
+    def divide(self, by: int) -> None:
+        self.state.left //= by
 
     @query
     def rounding(self) -> str:
@@ -147,3 +158,107 @@ def test_the_search_for_applications_evaluates_no_lazy_proxy():
 
     with TestClient(hosted(Wrapper(shop()))) as client:
         assert client.post("/", json=-1).status_code == 409
+
+
+def as_wrapper(app):
+    return hosted(app)
+
+
+def as_middleware(app):
+    app.add_middleware(hosted)
+    return app
+
+
+forms = pytest.mark.parametrize("wrap", [as_wrapper, as_middleware])
+
+
+def shop_with_bugs():
+    async def route(request):
+        return {}["jam"]
+
+    async def command(request):
+        await shelf().divide(0)
+
+    async def task(request):
+        return JSONResponse(1, background=BackgroundTask(route, request))
+
+    async def rejected_task(request):
+        async def take():
+            await shelf().add(-1)
+
+        return JSONResponse(1, background=BackgroundTask(take))
+
+    return Starlette(routes=[Route(f"/{each.__name__}", each) for each in (route, command, task, rejected_task)])
+
+
+@forms
+@pytest.mark.parametrize(
+    ("path", "error", "status"),
+    [
+        ("/route", KeyError, 500),
+        ("/command", HandlerFailed, 500),
+        ("/task", KeyError, 200),
+        ("/rejected_task", RuntimeError, 200),
+    ],
+)
+def test_a_bug_reaches_the_test_unless_the_client_is_told_otherwise(wrap, path, error, status):
+    app = wrap(shop_with_bugs())
+    with TestClient(app) as client, pytest.raises(error):
+        client.get(path)
+    with TestClient(app, raise_server_exceptions=False) as client:
+        assert client.get(path).status_code == status
+
+
+@pytest.mark.parametrize(
+    ("wrap", "path"), [(as_wrapper, "/route"), (as_wrapper, "/command"), (as_middleware, "/route")]
+)
+def test_a_suite_tests_its_own_handler_of_status_500(wrap, path):
+    app = shop_with_bugs()
+    app.add_exception_handler(Exception, lambda request, error: PlainTextResponse("Sorry.", 500))
+    with TestClient(wrap(app), raise_server_exceptions=False) as client:
+        assert client.get(path).text == "Sorry."
+
+
+@forms
+def test_each_client_of_one_application_has_an_empty_system(wrap):
+    app = wrap(shop())
+    with TestClient(app) as outer:
+        assert outer.post("/", json=5).json() == 5
+        for _ in range(2):
+            with TestClient(app) as inner:
+                assert inner.post("/", json=2).json() == 2
+                assert outer.post("/", json=0).json() == 5
+        assert outer.post("/", json=1).json() == 6
+
+
+def test_a_given_system_keeps_its_journal():
+    app = hosted(shop(), ActorSystem("memory://", shards=2))
+    for expected in (5, 10):
+        with TestClient(app) as client:
+            assert client.post("/", json=5).json() == expected
+
+
+@forms
+def test_a_rejection_passes_the_middleware_as_a_response(wrap):
+    app = shop()
+    app.add_middleware(CORSMiddleware, allow_origins=["*"])
+    with TestClient(wrap(app)) as client:
+        rejected = client.post("/", json=-1, headers={"Origin": "http://site"})
+    assert rejected.status_code == 409
+    assert rejected.headers["Access-Control-Allow-Origin"] == "*"
+
+
+def test_a_plain_def_route_follows_the_advice_of_its_error():
+    def route(request):
+        system = current_system()
+        with pytest.raises(RuntimeError, match=r"from_thread\.run\("):
+            asyncio.run(shelf().add(1))
+        with pytest.raises(RuntimeError, match=r"from_thread\.run_sync\("):
+            system.view(Shelf.left).items()
+        from_thread.run(shelf().add, 3)
+        from_thread.run(lambda: system.view(Shelf.left).caught_up())
+        entries = from_thread.run_sync(lambda: system.view(Shelf.left).items())
+        return JSONResponse({id: entry.value for id, entry in entries.items()})
+
+    with TestClient(hosted(Starlette(routes=[Route("/", route)]))) as client:
+        assert client.get("/").json() == {"tea": 3}

@@ -54,6 +54,8 @@ class GuardedRequest:
         self._has_left = False
         self._held: list[Message] = []
         """A response of status 500 that is not sent yet. Starlette sends one first, and then raises the error."""
+        self.failure: Exception | None = None
+        """A bug of the application that ``serve`` has logged instead of raising it."""
 
     async def serve(self, app: Application) -> None:
         with self._host.request() as self._task:
@@ -64,6 +66,8 @@ class GuardedRequest:
                 if not self._host.has_cut_off:
                     raise
             except ANSWERED as error:
+                if self._is_complete or not is_expected(error):
+                    self.failure = error
                 await self._answer(error)
             except Exception as error:
                 if self._is_departure(error):
@@ -72,6 +76,7 @@ class GuardedRequest:
                     raise
                 # uvicorn would close the connection unannounced, and so fail the client's next request.
                 _log.error("http.server_error", text=f"Exception in {route_of(self._scope)}", exc_info=error)
+                self.failure = error
 
     async def _call(self, app: Application) -> None:
         try:

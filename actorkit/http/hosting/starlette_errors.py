@@ -11,9 +11,10 @@ import gc
 from collections.abc import Iterator
 from inspect import getattr_static
 from types import GetSetDescriptorType
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from starlette.applications import Starlette
+from starlette.middleware.exceptions import ExceptionMiddleware
 from starlette.requests import HTTPConnection
 from starlette.responses import PlainTextResponse
 from starlette.routing import Router
@@ -22,10 +23,12 @@ from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.hosting.asgi_guard import Application, route_of, send_problem
 from actorkit.http.hosting.host import ANSWERED, is_expected, problem_in_route
 
+T = TypeVar("T")
+
 
 def add_error_handlers(app: object) -> None:
     """Give each Starlette application in ``app`` the handlers that it lacks. Its own handlers go first."""
-    for found in _applications(app, set()):
+    for found in _find(Starlette, app, set()):
         handlers: dict[Any, Any] = found.exception_handlers
         for kind in ANSWERED:
             handlers.setdefault(kind, _answer_route)
@@ -33,13 +36,23 @@ def add_error_handlers(app: object) -> None:
             handlers.setdefault(Exception, _answer_last)
 
 
-def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
+def add_error_handlers_as_middleware(owner: object, inner: object) -> None:
+    """Add the handlers from inside the middleware of ``owner``, which has already copied its own into ``inner``."""
+    if not isinstance(owner, Starlette):
+        return
+    for middleware in _find(ExceptionMiddleware, inner, set()):
+        for kind in ANSWERED:
+            handler: Any = owner.exception_handlers.get(kind, _answer_route)
+            middleware.add_exception_handler(kind, handler)
+
+
+def _find(wanted: type[T], part: Any, seen: set[int]) -> Iterator[T]:
     """Follow the routes of applications, and every callable that a mount or a wrapper holds."""
     kind = cast("type[object]", type(part))  # ``isinstance`` would evaluate a lazy proxy.
     if id(part) in seen or issubclass(kind, type):
         return
     seen.add(id(part))
-    if issubclass(kind, Starlette):
+    if issubclass(kind, wanted):
         yield part
     if issubclass(kind, Starlette | Router):
         held = part.routes
@@ -50,7 +63,7 @@ def _applications(part: Any, seen: set[int]) -> Iterator[Starlette]:
         if isinstance(attributes, GetSetDescriptorType):
             held.extend(attributes.__get__(part, kind).values())
     for each in filter(callable, held):
-        yield from _applications(each, seen)
+        yield from _find(wanted, each, seen)
 
 
 async def _answer_route(connection: HTTPConnection, error: Exception) -> Application:
