@@ -21,7 +21,10 @@ R = TypeVar("R")
 
 _log = LazyLogger("actorkit.node")
 _arithmetic = attrgetter("prec", "rounding", "Emin", "Emax", "traps")
-_HINT: Final = "Entities use the decimal context of the first node's start. To change it, set it on import."
+_HINT: Final = (
+    "Entities use the decimal context of the first node's start, or of their Client's creation. To change it, set it "
+    "on import, before either."
+)
 
 
 class _NodeDecimals(threading.local):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import decimal
 import importlib
 import math
 import os
@@ -47,6 +48,7 @@ class Session(threading.Thread):
         self.ended = threading.Event()
 
     def run(self) -> None:
+        decimal.setcontext(self.sessions.decimal_context)
         try:
             with asyncio.Runner(loop_factory=_new_loop) as runner:
                 runner.run(self._serve())
@@ -161,6 +163,8 @@ class Sessions:
 
     def __init__(self, make: Callable[[], ActorSystem], idle_s: float | None) -> None:
         self._make = make
+        self.decimal_context = decimal.getcontext()
+        """That of the client's creator, for entities. A new thread would have the default, and a caller any."""
         self._idle_s = idle_s
         # Reentrant, because a signal handler may close the client in a thread that holds the lock.
         self._lock = threading.RLock()

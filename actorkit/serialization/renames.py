@@ -41,10 +41,10 @@ class _Stored(NamedTuple):
     path: str
 
 
-def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[[str, int], bool]) -> Iterator[Rename]:
+def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[[str], bool]) -> Iterator[Rename]:
     """Compare a class with its stored schemas. ``releases`` maps each to the number of the release that stored it.
 
-    ``note_loss`` gets each lost field's path and that number, and returns whether the loss is an earlier one.
+    ``note_loss`` gets each lost field's path, and returns whether the loss is an earlier one.
     """
     own = SchemaBuilder(cls)
     histories: dict[int, list[_Stored]] = {}
@@ -55,7 +55,7 @@ def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[
     for number, history in histories.items():
         for stored in history:
             for lost in sorted(stored.record.fields.keys() - own.schema[number].fields.keys()):
-                is_earlier = note_loss(joined(stored.path, lost), stored.release)
+                is_earlier = note_loss(joined(stored.path, lost))
                 for rename in _renames(own, number, lost, stored, history):
                     yield rename._replace(is_new=rename.is_new and not is_earlier)
 

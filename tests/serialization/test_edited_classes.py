@@ -194,9 +194,18 @@ class TestDeploys:
         for other in ("count", "size"):
             assert await deploy(url, Spec("currency"), Spec(other, int), writes=False) == 1
 
-    async def test_a_rename_in_the_upgrade_itself_is_refused(self, url, monkeypatch):
+    async def test_a_change_in_the_upgrade_itself_gets_a_warning(self, url, monkeypatch):
+        with before_the_check(monkeypatch):
+            await deploy(url, Spec("note"))
+        for _node in range(2):
+            assert await deploy(url, Spec("channel")) == 1
+        with pytest.raises(EventMismatch):
+            await deploy(url, Spec("source"))
+
+    async def test_a_rename_after_the_upgrade_is_refused(self, url, monkeypatch):
         with before_the_check(monkeypatch):
             await deploy(url, Spec("ccy"))
+        await deploy(url, Spec("ccy"))
         with pytest.raises(EventMismatch):
             await deploy(url, Spec("currency"))
 
