@@ -86,6 +86,8 @@ def init(url: str, shards: int | None) -> None:
 
     async def work(store: KeptStore) -> None:
         await store.open(shards)
+        if parts_of(store).created_place:
+            click.echo("Created a new, empty journal.", err=True)
         click.echo(f"The journal has {store.shards} shards.")
 
     with_store(url, work)

@@ -43,6 +43,8 @@ class ComposedStore:
     """The store's parts. They must exist before ``open``, which may replace them."""
     removes_records = True
     """True if the store supports deletion and retention."""
+    created_place = ""
+    """The journal's place, without a password, if the last ``open`` has created it."""
 
     # -------------------------------------------------------------------------------------------------------------- log
 

@@ -38,6 +38,7 @@ def test_a_node_runs_the_modules_of_the_current_directory_until_sigterm(tmp_path
     write_shop(tmp_path)
     with started([*ACTORKIT, "node", "shop.domain", "--name", "n1", *JOURNAL], tmp_path) as node:
         assert node.stdout.readline() == "n1 runs checkout, shop-item\n"
+        assert "created" in node.stdout.readline()
         assert finished([sys.executable, "-c", CLIENT, "c1"], tmp_path).stdout == "3\n"
         node.terminate()
         _, log = node.communicate()
@@ -109,7 +110,7 @@ def test_a_node_that_cannot_start_says_why_in_one_line(
         given = [each.replace("TAKEN", f"127.0.0.1:{taken.getsockname()[1]}") for each in arguments]
         ended = finished([*ACTORKIT, "node", *given, "--operations", ""], tmp_path)
     assert ended.returncode == status
-    [line] = ended.stderr.splitlines()
+    [line] = [each for each in ended.stderr.splitlines() if "journal.created" not in each]
     assert expected in line
 
 

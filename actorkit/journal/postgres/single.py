@@ -175,7 +175,9 @@ class SingleStore(ComposedStore):
         opened = await database.general.transaction(
             lambda connection: self._setup(connection).open(shards, copy_of=copy_of, read_only=self.read_only)
         )
+        self.created_place = ""
         if opened.is_new:
+            self.created_place = f"{self._address.place}?schema={self._schema}"
             await database.general.record_location()
         host, timeout_s = database.pool.servers.host, self._settings.connect_timeout_s
         assert host is not None

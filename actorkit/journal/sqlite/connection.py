@@ -15,7 +15,7 @@ from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.checkpoint import Checkpointer
 from actorkit.journal.sqlite.errors import is_fatal, write_error
-from actorkit.journal.sqlite.setup import connect, prepare, touch
+from actorkit.journal.sqlite.setup import Opened, connect, prepare, touch
 from actorkit.logs import get_logger
 
 T = TypeVar("T")
@@ -62,8 +62,8 @@ class WriterConnection:
         if isinstance(error, JournalFailed):
             self.failed = error
 
-    def open(self, shards: int | None, *, recover: bool = True) -> tuple[int, int, bytes]:
-        """Open the file. Return the journal's number of shards, ``Store.generation`` and ``Store.secret``.
+    def open(self, shards: int | None, *, recover: bool = True) -> Opened:
+        """Open the file.
 
         With ``recover``, first sync any commits that a crashed process has left in the WAL.
         """

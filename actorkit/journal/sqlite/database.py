@@ -22,7 +22,7 @@ from actorkit.journal.engine.checksums import stored_text
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import inode_of
 from actorkit.journal.sqlite.errors import read_error
-from actorkit.journal.sqlite.setup import connect_read_only, touch
+from actorkit.journal.sqlite.setup import Opened, connect_read_only, touch
 from actorkit.journal.sqlite.writer import SqliteWriter
 
 T = TypeVar("T")
@@ -55,8 +55,8 @@ class SqliteDatabase:
         """True if another file has taken the path of the open file, or the file was deleted."""
         return inode_of(self.file) != self._inode
 
-    async def open(self, shards: int | None) -> tuple[int, int, bytes]:
-        """Open both connections. Return the journal's number of shards, ``Store.generation`` and ``Store.secret``."""
+    async def open(self, shards: int | None) -> Opened:
+        """Open both connections."""
         writer = SqliteWriter(self.file, self.settings)
         try:
             found = await writer.open(shards)

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from actorkit.errors import ConfigurationError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.engine.checks import shards_of_new
@@ -16,6 +16,15 @@ from actorkit.journal.sqlite.migrations import MIGRATIONS, REVISIONS, create_tab
 APPLICATION_ID = 0x61_6B_6A_31
 """``akj1``: marks the file as a journal of actorkit."""
 _STATEMENTS_CACHED = 512
+
+
+class Opened(NamedTuple):
+    """The facts about a journal that ``prepare`` reads."""
+
+    shards: int
+    generation: int
+    secret: bytes
+    is_new: bool
 
 
 def connect(file: str, *, busy_timeout_s: float, cache_max_kib: int) -> sqlite3.Connection:
@@ -89,11 +98,11 @@ def check_schema(file: str | Path, schema: int) -> None:
         )
 
 
-def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int, int, bytes]:
+def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> Opened:
     """Create or check the tables, and run the missing ``REVISIONS``.
 
-    Return the number of shards, ``Store.generation`` and ``Store.secret``. Raises ``NamespaceMismatch`` if the file has
-    another number of shards, and ``ConfigurationError`` if a newer version of actorkit wrote it.
+    Raises ``NamespaceMismatch`` if the file has another number of shards, and ``ConfigurationError`` if a newer version
+    of actorkit wrote it.
     """
     mode = db.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":
@@ -101,7 +110,8 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
             f"SQLite cannot use a write-ahead log for {file} (journal mode {mode}). Put the file on a local file "
             "system."
         )
-    if _application_id(db) != APPLICATION_ID:
+    is_new = _application_id(db) != APPLICATION_ID
+    if is_new:
         with _transaction(db):
             create_tables(db, shards_of_new(shards))
             db.execute(f"PRAGMA application_id={APPLICATION_ID}")
@@ -116,7 +126,7 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
     if meta.get("revision", 0) < len(REVISIONS):
         with _transaction(db):
             revise(db)
-    return meta["shards"], meta["generation"], meta["secret"]
+    return Opened(meta["shards"], meta["generation"], meta["secret"], is_new)
 
 
 @contextmanager

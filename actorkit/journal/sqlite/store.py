@@ -168,7 +168,10 @@ class SqliteJournal(ComposedStore):
                 "Create it first."
             )
         await self.upgrade()
-        self.shards, self.generation, self.secret = await self._database.open(shards)
+        self.shards, self.generation, self.secret, is_new = await self._database.open(shards)
+        self.created_place = ""
+        if is_new:
+            self.created_place = f"sqlite:///{self._file.absolute()}"
         try:
             check_finished(str(self._file), self.generation, copy_of)
             self._build_parts()

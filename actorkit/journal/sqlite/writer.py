@@ -23,6 +23,7 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import WriterConnection
 from actorkit.journal.sqlite.errors import no_lock
 from actorkit.journal.sqlite.lock import FileLock
+from actorkit.journal.sqlite.setup import Opened
 from actorkit.logs import get_logger
 
 T = TypeVar("T")
@@ -73,7 +74,7 @@ class SqliteWriter:
 
     # --------------------------------------------------------------------------------------------------- from the loop
 
-    async def open(self, shards: int | None) -> tuple[int, int, bytes]:
+    async def open(self, shards: int | None) -> Opened:
         """Start the thread and open the file. Return the shard count, ``Store.generation`` and ``Store.secret``."""
         try:
             self._lock.open()
