@@ -142,8 +142,8 @@ def _member_named(node: str, running: list[MemberView]) -> MemberView:
 def top(journal: str, once: bool, every_s: float, as_json: bool) -> None:
     """Show the live activity of each node.
 
-    The table shows active entities, commands and queries per second, queued appends, workflow runs and memory use.
-    With --json, each refresh prints one line.
+    The table shows active entities, commands, queries and rejections per second, queued appends, workflow runs and
+    memory use. With --json, each refresh prints one line.
     """
 
     async def watch(store: Store) -> None:
@@ -240,9 +240,7 @@ def _loads(before: _Look, now: _Look, between_s: float) -> list[_Load]:
 
 
 def _table(loads: list[_Load], now: _Look) -> Table:
-    table = table_of(
-        "name", "status", "entities", "commands/s", "queries/s", "rejected/s", "appends waiting", "runs", "MB"
-    )
+    table = table_of("name", "status", "entities", "cmd/s", "query/s", "reject/s", "queue", "runs", "MB")
     for load, (_, _, problem) in zip(loads, now.values(), strict=True):
         if load.entities is None:
             table.add_row(load.name, load.status, problem and f"({problem})")

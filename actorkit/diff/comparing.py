@@ -125,8 +125,8 @@ class Comparison:
         if lacking := [type for type in types if type not in (*old.entities, *old.workflows)]:
             absent = f" It has no module {', '.join(old.not_imported)}." if old.not_imported else ""
             raise ConfigurationError(
-                f"{self._before.name} does not define {', '.join(lacking)}, which the journal has.{absent} Name the "
-                "modules with --app, or leave the types out with --ignore."
+                f"The code of {self._before.name} does not define {', '.join(lacking)}, which the journal has.{absent} "
+                "Name the modules with --app, or leave the types out with --ignore."
             )
         report.problems += [
             f"A node would refuse to start: {each}" for each in new.problems if each not in old.problems
@@ -138,7 +138,7 @@ class Comparison:
             )
         for type in types:
             if type not in (new.workflows if type in old.workflows else new.entities):
-                report.problems.append(f"{self._after.name} does not define {type}, which the journal has.")
+                report.problems.append(f"The code of {self._after.name} does not define {type}, which the journal has.")
             elif type in old.workflows:
                 await self._compare_runs(type, open_runs.get(type, 0))
             else:

@@ -35,6 +35,8 @@ class Revision:
 
     def __init__(self, name: str, process: asyncio.subprocess.Process, timeout_s: float) -> None:
         self.name = name
+        if name == ".":
+            self.name = "the working tree"
         self.code: Loaded
         self._process = process
         self._timeout_s = timeout_s

@@ -211,7 +211,7 @@ class _Worker:
                 complete=True,
             )
         except EventMismatch as mismatch:
-            found.problems.extend(what for what, _ in mismatch.problems)
+            found.problems.extend(f"{what}. {advice}" for what, advice in mismatch.problems)
         interface = interface_of([*self._types.values(), *sharded_types((), declared)])
         return msgspec.structs.replace(found, interface=interface)
 

@@ -363,7 +363,7 @@ async def test_lists_and_searches_that_are_cut_off_say_so(monkeypatch):
         await until(lambda: system.store.read_refused(after=1, limit=1))
         text = (await visitor.get(url())).text
         assert "Only the first 2 limits were checked" in text
-        assert "Projections were not checked" in text
+        assert "they were not checked" in text
         assert "Only the first 2 limits are shown" in (await visitor.get(url("/limits"))).text
         assert "No further rejected messages" in (await visitor.get(url("/dead-letters", after=99))).text
         assert (await read_lineage(system.store, "con-account/ann")).notes == [

@@ -84,7 +84,10 @@ def diff(url, tmp_path):
 @pytest.mark.heavy
 def test_a_workflow_may_be_dropped_once_retention_has_removed_its_runs(diff):
     status, report = diff(ALL, ACCOUNTS, "--type", "Account", "--type", "campaign")
-    assert (status, report["problems"]) == (1, ["A node would refuse to start: invoice: no class has this name"])
+    assert status == 1
+    [problem] = report["problems"]
+    assert problem.startswith("A node would refuse to start: invoice: no class has this name")
+    assert "actorkit journal forget" in problem
     assert report["notes"] == ["Not compared, since deletion or retention has left none: campaign."]
 
 
