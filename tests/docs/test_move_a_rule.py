@@ -1,0 +1,177 @@
+"""The guide that moves stock out of a SQL application: orders and stock agree under traffic, kills and a restore."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.cli.processes import environment
+from tests.docs.pages import blocks, save_files
+from tests.support.waiting import PATIENCE_S, block_until
+
+pytestmark = pytest.mark.slow
+
+PAGE = "how-to/move-a-rule-from-sql.md"
+START, MOVE_IN, DUMP, RESTORE, MOVE_BACK = blocks(PAGE, "sh")
+INIT, NODE = START.splitlines()
+[MIGRATION] = blocks(PAGE, "sql")
+OPENING = {"tea": 100_000, "jam": 20}
+TABLES = """
+    CREATE TABLE products (id text PRIMARY KEY, stock integer NOT NULL);
+    CREATE TABLE orders (id text PRIMARY KEY, product text REFERENCES products, units integer, state text);
+"""
+TRAFFIC = """
+import itertools, os, shop
+from concurrent.futures import ThreadPoolExecutor
+
+def customer(name):
+    for number in itertools.count():
+        if os.path.exists("enough"):
+            return
+        order = f"{name}{number}"
+        for _repeat in range(2):
+            shop.buy(order, ["tea", "jam"][number % 2], 1 + number % 3)
+        if number % 3 == 0:
+            shop.cancel(order)
+
+with ThreadPoolExecutor() as threads:
+    list(threads.map(customer, "abcd"))
+"""
+DIES_AFTER_ITS_COMMIT = """
+import os, shop
+shop.state_of = lambda *_: os.kill(os.getpid(), 9)
+shop.buy("o-1", "tea", 3)
+"""
+STOCKS = "import json, shop; print(json.dumps({each: shop.stock_of(each) for each in ('tea', 'jam')}))"
+
+
+class Shop:
+    """A database, and the guide's processes on it."""
+
+    def __init__(self, postgres, directory, ends):
+        name = postgres.new_schema()
+        postgres.make_database(name)
+        self.url = postgres.url.replace("/postgres?", f"/{name}?")
+        self.db = ends.enter_context(psycopg.connect(self.url, autocommit=True))
+        self._directory = directory
+        self._ends = ends
+        path = os.pathsep.join([str(Path(sys.executable).parent), str(postgres.programs), os.environ["PATH"]])
+        self._variables = environment() | {"ACTORKIT_JOURNAL": self.url, "HOME": str(directory), "PATH": path}
+
+    def start(self, *command, **options):
+        process = subprocess.Popen(command, cwd=self._directory, env=self._variables, text=True, **options)
+        self._ends.enter_context(process)
+        self._ends.callback(process.kill)
+        return process
+
+    def run(self, *command):
+        process = self.start(*command, stdout=subprocess.PIPE)
+        output, _ = process.communicate(timeout=PATIENCE_S)
+        assert process.returncode == 0
+        return output
+
+    def shell(self, script):
+        self.run("sh", "-euc", script)
+
+    def start_node(self):
+        node = self.start(*NODE.split(), "--operations=", stdout=subprocess.PIPE)
+        assert "runs" in node.stdout.readline()
+        return node
+
+    def value(self, query, *values):
+        return self.db.execute(query, values).fetchone()[0]
+
+    def count(self, state):
+        return self.value("SELECT count(*) FROM orders WHERE state = %s", state)
+
+    def wait_for_sales(self):
+        before = self.count("confirmed")
+        block_until(lambda: self.count("confirmed") > before + 10)
+
+    def check(self):
+        """Each unit is in stock, or in a confirmed order."""
+        block_until(lambda: not self.count("pending"))
+        stocks = json.loads(self.run("python", "-c", STOCKS))
+        sold = "SELECT coalesce(sum(units), 0) FROM orders WHERE product = %s AND state = 'confirmed'"
+        assert {each: left + self.value(sold, each) for each, left in stocks.items()} == OPENING
+        assert min(stocks.values()) >= 0
+        return stocks
+
+
+@pytest.fixture
+def new_shop(postgres, tmp_path):
+    save_files(PAGE, tmp_path)
+    with ExitStack() as ends:
+        yield lambda: Shop(postgres, tmp_path, ends)
+
+
+@pytest.fixture
+def shop(new_shop):
+    shop = new_shop()
+    shop.db.execute(TABLES)
+    for row in OPENING.items():
+        shop.db.execute("INSERT INTO products VALUES (%s, %s)", row)
+    for statement in MIGRATION.splitlines():
+        shop.db.execute(statement)
+    shop.shell(INIT)
+    return shop
+
+
+@pytest.mark.cpu_max_s(30)
+def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_backup(shop, new_shop):
+    node = shop.start_node()
+    shop.shell(MOVE_IN)
+    node.kill()
+    assert shop.start("python", "-c", DIES_AFTER_ITS_COMMIT).wait(PATIENCE_S) == -signal.SIGKILL
+
+    with psycopg.connect(shop.url) as blocker:
+        blocker.execute("SELECT FROM orders FOR UPDATE")
+        node = shop.start_node()
+        waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND starts_with(query, %s)"
+        block_until(lambda: shop.value(waits, "UPDATE orders"))
+        assert json.loads(shop.run("python", "-c", STOCKS))["tea"] == OPENING["tea"] - 3
+        assert shop.count("pending") == 1
+        shop.shell(DUMP)
+        node.kill()
+        node.wait()
+
+    restored = new_shop()
+    restored.shell(RESTORE)
+    for each in (shop, restored):
+        each.start_node()
+        assert each.check()["tea"] == OPENING["tea"] - 3
+
+
+@pytest.mark.heavy
+def test_products_move_in_and_back_under_traffic_with_a_kill_and_a_backup(shop, new_shop, tmp_path):
+    node = shop.start_node()
+    traffic = shop.start("python", "-c", TRAFFIC)
+    for script in (MOVE_IN, MOVE_IN, MOVE_BACK, MOVE_BACK, MOVE_IN, DUMP):
+        shop.wait_for_sales()
+        shop.shell(script)
+    with pytest.raises(psycopg.errors.CheckViolation):
+        shop.db.execute("UPDATE products SET stock = stock + 1")
+    node.kill()
+    shop.start_node()
+    shop.wait_for_sales()
+    shop.shell(MOVE_BACK)
+    shop.wait_for_sales()
+    (tmp_path / "enough").touch()
+    assert traffic.wait(PATIENCE_S) == 0
+    assert shop.check() == dict(shop.db.execute("SELECT id, stock FROM products").fetchall())
+    assert shop.count("cancelled")
+    assert shop.count("rejected")
+    assert not shop.value("SELECT count(*) FROM orders WHERE product = 'tea' AND state = 'rejected'")
+
+    restored = new_shop()
+    restored.shell(RESTORE)
+    restored.start_node()
+    stocks = restored.check()
+    restored.shell(MOVE_BACK + MOVE_IN)
+    assert restored.check() == stocks
