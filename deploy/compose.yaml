@@ -3,6 +3,12 @@
 #   docker compose -f deploy/compose.yaml up --build
 #
 # Ports are published on loopback only: 8080 to 8082 for the nodes' HTTP, and 9090 for Prometheus.
+#
+# The nodes' image has no pg_dump. To back up the database:
+#
+#   docker compose -f deploy/compose.yaml exec -T postgres pg_dump -U capacity -Fc capacity > ~/capacity.dump
+#
+# Each `up` creates the journal if it is missing. With real data, take `journal init` out of the service "setup".
 name: capacity
 
 x-node: &node
@@ -26,8 +32,8 @@ x-node: &node
   # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
   volumes:
     - locks:/var/lib/actorkit
-  # Longer than leaving takes at worst.
-  stop_grace_period: 55s
+  # The longest that leaving takes, with a leave delay of 5 s.
+  stop_grace_period: 60s
   healthcheck:
     test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9180/health/ready')"]
     interval: 5s
@@ -36,6 +42,7 @@ x-node: &node
 services:
   postgres:
     image: postgres:17
+    restart: unless-stopped
     environment:
       POSTGRES_USER: capacity
       # Only the containers of this file reach it.
@@ -82,6 +89,7 @@ services:
     ports: ["127.0.0.1:8082:8080"]
   prometheus:
     image: prom/prometheus:v2.53.0
+    restart: unless-stopped
     volumes:
       - ./monitoring/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
       - ./monitoring/alerts.yaml:/etc/prometheus/alerts.yaml:ro

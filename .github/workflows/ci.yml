@@ -30,3 +30,28 @@ jobs:
       - name: Let git read the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+
+  containers:
+    # The only check that runs the images. The tests read their files, and run their commands without a container.
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the image, start Compose and send a request
+        run: |
+          docker compose -f deploy/compose.yaml build setup
+          docker compose -f deploy/compose.yaml up --detach
+          curl --fail --silent --show-error --retry 60 --retry-delay 2 --retry-all-errors \
+            --json '{"pool_id": "gpu", "capacity": 8}' http://127.0.0.1:8080/rpc/pools
+      - name: Do the same with the starter, which serves FastAPI
+        run: |
+          docker tag capacity-service localhost/actorkit
+          docker compose -f examples/starter/compose.yaml up --build --wait
+          curl --fail --silent --show-error --request POST http://127.0.0.1:8001/stock/add/tea/5
+      - name: Show the logs
+        if: failure()
+        run: |
+          docker compose -f deploy/compose.yaml logs
+          docker compose -f examples/starter/compose.yaml logs

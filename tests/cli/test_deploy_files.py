@@ -86,13 +86,14 @@ def test_an_image_installs_locked_versions_from_files_that_exist(file, package):
     assert f"pip install --no-cache-dir --constraint requirements.lock {package}" in text
 
 
-def test_the_image_has_the_compiled_wheel_and_no_compiler():
+def test_the_image_is_pure_python_by_default_and_has_no_compiler():
     _, _, build, final = re.split(r"^FROM ", DOCKERFILE, flags=re.MULTILINE)
     assert build.startswith("base AS wheel\n")
     assert "hatch_build.py" in build
-    assert "ARG COMPILED=1\nRUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$COMPILED pip wheel" in build
+    assert "ARG COMPILED=0\nRUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$COMPILED pip wheel" in build
     assert final.startswith("base\n")
     assert re.findall(r"^COPY --from=(.*)$", final, re.MULTILINE) == ["wheel /src/dist dist"]
+    assert "[asgi," in final
     assert "apt-get" not in DOCKERFILE.replace(build, "")
 
 

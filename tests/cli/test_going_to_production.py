@@ -66,6 +66,7 @@ class Site:
         self._starts = {each.split()[3]: self.here(each).split()[:-1] for each in starts}
         self._environment = environment() | dict(each.split("=") for each in export.split()[1:])
         self._environment["PATH"] = f"{Path(sys.executable).parent}:{postgres.programs}:{os.environ['PATH']}"
+        self._environment["HOME"] = str(directory)
         self._environment["ACTORKIT_LISTEN"] = "127.0.0.1:0"
         self._environment["ACTORKIT_LEAVE_DELAY_S"] = "0"  # nginx does not ask whether a node is ready.
         self.nodes = {}

@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from itertools import pairwise
 from pathlib import Path
 from statistics import mean
@@ -132,6 +133,13 @@ def test_compose_waits_for_the_slowest_shutdown_of_a_node(file: str, nodes: list
     services = yaml.safe_load((PROJECT / "deploy" / file).read_text())["services"]
     for node in nodes:
         assert int(services[node]["stop_grace_period"].removesuffix("s")) >= shutdown_max_s()
+
+
+@pytest.mark.parametrize("file", ["deploy/compose.yaml", "examples/starter/compose.yaml"])
+def test_compose_also_waits_for_the_leave_delay_of_the_starter(file: str) -> None:
+    delay_s = tomllib.loads((PROJECT / "examples/starter/actorkit.toml").read_text())["leave_delay_s"]
+    node = yaml.safe_load((PROJECT / file).read_text())["services"]["n1"]
+    assert int(node["stop_grace_period"].removesuffix("s")) >= delay_s + shutdown_max_s()
 
 
 def test_the_guide_has_the_settings_of_the_manifest_and_the_slowest_shutdown() -> None:

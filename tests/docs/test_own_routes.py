@@ -79,6 +79,37 @@ def test_a_copy_installs_with_the_wheel_passes_its_tests_and_serves(tmp_path: Pa
     assert node.returncode == 0
 
 
+EXISTING_SUITE = """
+import pytest
+from fastapi.testclient import TestClient
+
+from market_sync import app
+
+client = TestClient(app)
+
+
+@pytest.mark.parametrize("again", range(2))
+def test_a_client_of_the_module(again):
+    assert client.post("/stock/deliver/tea/5").json()["stock"] == 5
+    assert client.get("/stock").json() == {"tea": 5}
+    assert client.post("/stock/deliver/tea/0").json() == {"stock": 5, "items_on_sale": 1}
+    assert client.post("/stock/deliver/tea/-6").status_code == 409
+
+
+def test_a_client_in_a_block():
+    with TestClient(app) as own:
+        assert own.post("/stock/deliver/tea/2").json()["stock"] == 2
+"""
+
+
+@pytest.mark.slow
+def test_an_existing_suite_needs_only_the_conftest(tmp_path: Path) -> None:
+    shutil.copytree(STARTER / "market", tmp_path / "market")
+    save_files(PAGE, tmp_path)
+    (tmp_path / "test_shop.py").write_text(EXISTING_SUITE)
+    assert "3 passed" in pages.shell("pytest --assert=plain", tmp_path)
+
+
 def add_a_pen(ports: list[int]) -> int | None:
     """Return the stock. Like a proxy, try the next node only if the connection is refused."""
     for port in ports:
