@@ -21,6 +21,7 @@ from actorkit.persistence.calls import Handler
 from actorkit.remoting.events import Connected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
 from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
 from actorkit.sharded.activation import Activation
 from actorkit.sharded.declaration import SHARDED_QUERY
 from actorkit.sharded.publishing import parameter_encodings
@@ -138,7 +139,8 @@ class Feed:
         return bool(self._groups)
 
     def add(self, address: str, seat: int, args: tuple[Any, ...], first: bytes) -> None:
-        digest = self._signature.digest(args)
+        # A plain tuple has no record of the input that a validator has converted, so only the values count.
+        digest = self._signature.digest(tuple(args), EXACT)
         group = self._groups.get(digest)
         if group is None:
             group = _Group(digest, dict(zip(self._parameters, args, strict=True)))

@@ -176,9 +176,10 @@ class Following:
         seat = _Seat(next(self._numbers), self._settings.unread_max_bytes)
         digest = query.handler.signature.sent_digest(query.args)
         args = query.handler.name, query.encoded_args, digest, self._remoting.address, seat.number
+        call: Call[str] = Call(query.target, query.pid, FOLLOW, args, None, query.deadline_s, query.trace)
         self._joining[seat.number] = seat
         try:
-            why = await Call[str](query.target, query.pid, FOLLOW, args, None, query.deadline_s, query.trace)
+            why = await call
         except BaseException as error:
             self._leave(seat)
             if isinstance(error, Unavailable) and f"has no handler {FOLLOW.name!r}" in error.why:

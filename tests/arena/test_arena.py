@@ -56,6 +56,9 @@ async def test_players_on_two_nodes_see_each_other_and_bad_requests_are_refused(
             await http.ws_connect(f"{one}/play/eve", origin="http://elsewhere.example")
         async with http.ws_connect(f"{one}/play/ann", origin=one) as ann:
             assert (await ann.receive_json())["is_first"]
+            async with http.ws_connect(f"{two}/play/cy", origin=two) as cy:
+                await cy.receive_json()
+            assert cy.close_code == 1000
             async with http.ws_connect(f"{two}/play/bob", origin=two) as bob:
                 assert "bob" in (await bob.receive_json())["value"]["players"]
                 await bob.send_json([25, 25])

@@ -9,8 +9,8 @@ import pytest
 from actorkit import Rejected, ShardedActor, command, current_context, query
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, ApiSettings
-from tests.http.servers import next_page, on_both, problem, stream
-from tests.http.shop import shop_api
+from tests.http.servers import client_of, next_page, on_both, problem, stream
+from tests.http.shop import Address, shop_api
 from tests.support.waiting import until
 
 gone = []
@@ -41,6 +41,10 @@ class Match(ShardedActor):
         self, row: Annotated[int, msgspec.Meta(ge=1)], side: Side = Side.HOME, *, tags: tuple[str, ...] = ()
     ) -> str:
         return f"{row} {side.name} {tags}"
+
+    @query
+    def deliveries(self, to: Address, note: str | None = None) -> Address:
+        return to
 
     @command
     def goal(self, text: str) -> None:
@@ -113,3 +117,32 @@ async def test_openapi_lists_the_stream_and_only_queries_can_be_listed(system):
     assert data["properties"] == {"value": {"type": "string"}, "is_first": {"type": "boolean"}}
     with pytest.raises(DeclarationError, match="not one of its queries"):
         shop_api(system, events={Match: [Match.goal]})
+
+
+@pytest.mark.thorough
+@on_both
+async def test_a_client_that_stops_reading_delays_neither_the_others_nor_the_stop(server, system):
+    """https://github.com/sysid/sse-starlette/issues/89 and https://github.com/Scille/parsec-cloud/issues/9099"""
+    gone.clear()
+    async with (
+        server(shop_api(system, **LISTED)) as base,
+        client_of(base) as http,
+        stream(http, "/match/m/score?name=frozen") as (_, frozen),
+    ):
+        await next_page(frozen)
+        async with stream(http, "/match/m/score?name=quick") as (_, quick):
+            await next_page(quick)
+            for _ in range(60):
+                await system.get(Match, "m").goal("x" * 500_000)
+                assert not (await next_page(quick))["is_first"]
+        while not (await next_page(frozen))["is_first"]:
+            pass
+        assert "frozen" not in gone
+        await system.stop()
+        assert await next_page(frozen) is None
+
+
+async def test_a_model_is_an_argument_and_a_value(serve):
+    http = await serve(**LISTED | {"events": {Match: [Match.deliveries]}})
+    async with stream(http, '/match/m/deliveries?to={"zipCode":"10115"}') as (_, lines):
+        assert (await next_page(lines))["value"]["zipCode"] == "10115"

@@ -1,6 +1,7 @@
 """An actor to follow, a follower that records, and the check of the rule."""
 
 import asyncio
+import itertools
 from contextlib import aclosing
 
 import msgspec
@@ -138,3 +139,13 @@ class Follower:
             else:
                 assert due is not None, "the first update is a first value"
                 assert line == next(due, None), f"{self.name} has missed a value, or has got a wrong one"
+
+
+async def id_on(cluster, node, prefix="s"):
+    """Return the id of a stage that a simulated node owns."""
+    ids = (f"{prefix}{number}" for number in itertools.count())
+    return await cluster.on(node, lambda system: next(id for id in ids if system.owner_of(Stage, id) == system.node))
+
+
+def follow(cluster, node, *args, **kwargs):
+    return cluster.on(node, lambda system: Follower(system, *args, **kwargs))

@@ -8,7 +8,7 @@ import pytest
 from actorkit import ActorFailed, ActorSystem, Client, ShardedActor, Unavailable, command, query
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old
-from tests.sharded.followed import Stage, departures
+from tests.sharded.followed import Follower, Stage, departures
 from tests.support.waiting import PATIENCE_S, block_until, until
 
 TOPIC = """
@@ -78,3 +78,33 @@ async def test_an_owner_of_0_7_0_is_named_and_gets_no_new_message(tmp_path):
             await until(lambda: len(system.region.served_shards) == len(system.region.shards))
             assert await asyncio.gather(*map(first, ids)) == [0] * len(ids)
             assert b"message_dropped" not in await node.stdout.read()
+
+
+@pytest.mark.thorough
+async def test_a_clients_follower_outlasts_the_restart_of_the_only_node(tmp_path):
+    """https://github.com/dotnet/orleans/issues/2977"""
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with ActorSystem(url, shards=4, client=True) as client:
+        async with ActorSystem(url) as node:
+            await node.served()
+            ann = Follower(client, "ticking")
+            await until(lambda: ann.texts or ann.error)
+        async with ActorSystem(url):
+            await until(lambda: (len(ann.firsts) == 2 and not ann.updates[-1].is_first) or ann.error)
+    assert ann.error is None
+    ann.check_rule()
+
+
+@pytest.mark.thorough
+async def test_a_follower_that_raises_without_closing_its_iterator_leaves_and_the_others_stay():
+    """https://github.com/dotnet/orleans/issues/147"""
+
+    async def read_badly():
+        async for _ in system.get(Stage, "ticking").watch.follow("bob"):
+            raise ValueError
+
+    async with ActorSystem(shards=4) as system:
+        ann = Follower(system, "ticking")
+        await asyncio.gather(read_badly(), return_exceptions=True)
+        await until(lambda: departures == ["bob"] and ann.texts)
+    assert len(ann.firsts) == 1

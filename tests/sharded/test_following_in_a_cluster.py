@@ -11,7 +11,7 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.sharded import feeds
 from actorkit.sharded.settings import ShardedSettings
 from tests.sharded.clusters import NODES, leave
-from tests.sharded.followed import Follower, Stage, departures, published
+from tests.sharded.followed import Follower, Stage, departures, follow, id_on, published
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
 
@@ -24,15 +24,6 @@ def start(simulated_cluster):
         return cluster
 
     return start
-
-
-async def id_on(cluster, node, prefix="s"):
-    ids = (f"{prefix}{number}" for number in itertools.count())
-    return await cluster.on(node, lambda system: next(id for id in ids if system.owner_of(Stage, id) == system.node))
-
-
-def follow(cluster, node, *args, **kwargs):
-    return cluster.on(node, lambda system: Follower(system, *args, **kwargs))
 
 
 def latest_fence(id):
