@@ -1,6 +1,7 @@
 """A small shop, and its customers. No call has an idempotency key, and none is retried."""
 
 import asyncio
+from contextlib import aclosing
 from datetime import datetime, timedelta
 
 import sqlalchemy as sa
@@ -173,6 +174,43 @@ async def carts(client, customer, rounds):
     outside.record(f"cart of {customer}", tuple(await cart.numbers()))
 
 
+# ----------------------------------------------------------------------------------------------------------- followers
+
+
+class Ticks(State):
+    passed: int = 0
+
+
+class Countdown(ShardedActor[Ticks], name="drill-countdown"):
+    """Nobody calls it, so only its follower can start it after a move."""
+
+    def started(self) -> None:
+        self.timers.every("tick", ROUND_S / 5, self.tick)
+
+    def tick(self) -> None:
+        self.state.passed += 1
+        self.watch.publish(self.state.passed)
+
+    @query
+    def watch(self) -> int:
+        return self.state.passed
+
+
+@load
+async def followers(client, customer, rounds):
+    seen = 0
+    async with asyncio.timeout(10 * rounds), aclosing(client.get(Countdown, customer).watch.follow()) as updates:
+        async for update in updates:
+            if update.is_first:
+                assert update.value >= seen, "a move has lost a change that a follower had seen"
+            else:
+                assert update.value == seen + 1, "a follower has missed a value, or has got one twice"
+            seen = update.value
+            if seen >= 5 * rounds:
+                outside.record(f"countdown of {customer}", "ended")
+                return
+
+
 # ------------------------------------------------------------------------------------------------ workflows and limits
 
 texts = Limit("drill-texts", total=Rule(per_second=RATE))
@@ -295,6 +333,7 @@ SCHEDULES = {"stocktaking": Cron(f"@every {TICK_S}s", overlap="allow").runs(dril
 CLASSES = [
     Wallet,
     Cart,
+    Countdown,
     Schedule,
     *(each.runs for each in (drill_order, drill_offer, drill_stocktaking, drill_invoice.job, drill_export.job)),
 ]
