@@ -48,6 +48,12 @@ import os, shop
 shop.state_of = lambda *_: os.kill(os.getpid(), 9)
 shop.buy("o-1", "tea", 3)
 """
+DIES_BEFORE_ITS_COMMIT = """
+import os, move, shop
+with shop.sessions.begin() as session:
+    move.move_in(session, "tea")
+    os.kill(os.getpid(), 9)
+"""
 STOCKS = "import json, shop; print(json.dumps({each: shop.stock_of(each) for each in ('tea', 'jam')}))"
 
 
@@ -146,6 +152,30 @@ def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_back
     for each in (shop, restored):
         each.start_node()
         assert each.check()["tea"] == OPENING["tea"] - 3
+
+
+@pytest.mark.heavy
+def test_a_move_that_cannot_finish_changes_nothing_and_can_be_repeated(shop):
+    def fails(script):
+        return shop.start("sh", "-c", script).wait(PATIENCE_S) != 0
+
+    def moved():
+        return shop.value("SELECT count(*) FROM products WHERE moved")
+
+    shop.start_node()
+    with psycopg.connect(shop.url) as overlooked_writer:
+        overlooked_writer.execute("UPDATE products SET stock = stock")
+        assert fails(MOVE_IN)
+    assert shop.start("python", "-c", DIES_BEFORE_ITS_COMMIT).wait(PATIENCE_S) == -signal.SIGKILL
+    assert moved() == 0
+    shop.run("python", "-c", "import shop; shop.buy('o-1', 'tea', 3)")
+    shop.shell(MOVE_IN)
+    shop.db.execute("INSERT INTO orders VALUES ('stuck', 'tea', 1, 'pending')")
+    assert fails(MOVE_BACK)
+    assert moved() == 2
+    shop.db.execute("DELETE FROM orders WHERE id = 'stuck'")
+    shop.shell(MOVE_BACK)
+    assert shop.check()["tea"] == OPENING["tea"] - 3
 
 
 @pytest.mark.heavy

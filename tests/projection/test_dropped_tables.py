@@ -76,6 +76,16 @@ async def test_what_was_dropped_comes_back_whole(url, drop, rebuilds):
     assert [each["event"] for each in logs].count("projection.rebuilds") == rebuilds
 
 
+async def test_the_cursors_of_a_deleted_state_row_are_not_used(url):
+    async with ActorSystem("memory://", shards=2) as system:
+        await sell(system, url, Totals, 40)
+        engine = sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"), poolclass=sa.NullPool)
+        with engine.begin() as db:
+            for statement in ("DROP VIEW totals", "DROP TABLE totals_1", "DELETE FROM actorkit_projection"):
+                db.execute(sa.text(statement))
+        assert await sell(system, url, Totals, 2, "totals") == [42]
+
+
 async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
     books = Books()
     async with ActorSystem("memory://", shards=2) as system:

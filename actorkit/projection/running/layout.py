@@ -19,6 +19,7 @@ from actorkit.projection.database import postgres_names
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.kept import (
     CODE,
+    CURSOR,
     LISTS_SKIPPED,
     STATE,
     Followed,
@@ -173,7 +174,10 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
         }
         events = with_database_id({*output.events, LISTS_SKIPPED})
         state |= {"events": events, "journal": followed, "state": "filling", "shown": False}
-        return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False)
+        moved = sa.select(CURSOR).filter_by(name=output.name, version=output.version).where(CURSOR.c.position > 0)
+        # Somebody who drops a table by hand may delete its state row too, and overlook the cursors.
+        rebuilds = bool(tables) and db.execute(moved.limit(1)).first() is not None
+        return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False, rebuilds)
     added = [name for name in output.tables if name not in row.tables]
     changes: dict[str, Any] = {"tables": [*row.tables, *added]} if added else {}
     if row.json_columns != json_columns:
