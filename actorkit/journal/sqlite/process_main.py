@@ -90,7 +90,7 @@ class _AppendServer:
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
                 # The parent has already recovered the WAL, when it opened the file.
-                shards, _, _ = self._connection.open(None, recover=False)
+                shards = self._connection.open(None, recover=False).shards
         except (ActorkitError, OSError, _NoLock) as error:
             return _failed(JournalUnavailable(f"The append process cannot open {self._file}: {error!r}"))
         self._appender = SqliteAppender(shards=shards, settings=self._settings)
