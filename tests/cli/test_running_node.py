@@ -320,7 +320,7 @@ async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, reques
         assert refused.exit_code == 1
         assert "`actorkit journal init`" in refused.output
     for _ in range(2):
-        assert (await command("journal", "init", url, "--shards", "8")).output == "The journal has 8 shards.\n"
+        assert (await command("journal", "init", url, "--shards", "8")).stdout == "The journal has 8 shards.\n"
     for fitting in ("check", "upgrade"):
         assert (await command("journal", fitting, url)).output == "The journal is ready to use.\n"
 
