@@ -40,14 +40,19 @@ JOB_PREFIX: Final = "job."
 _DELAY_MAX_S: Final = timedelta(days=3653).total_seconds()
 
 
+class JobDate(msgspec.Struct, frozen=True):
+    """A delay that ends at an instant. Release 0.7.0 cannot read it, so it holds the job and starts no step."""
+
+    start_us: int
+    """Microseconds since 1970 UTC."""
+
+
 class JobOptions(NamedTuple):
     """The keyword-only parameters that a job's workflow has after those of its step. The names are stored."""
 
     job_key: str = ""
     job_priority: int = 0
-    job_delay_s: float = 0.0
-    job_start_us: int = 0
-    """The time before which the step does not start, in microseconds since 1970 UTC, or 0."""
+    job_delay_s: float | JobDate = 0.0
 
 
 _DEFAULTS: Final = JobOptions()
@@ -113,7 +118,7 @@ def with_delay(step: str, options: JobOptions, delay: object) -> JobOptions:
     if isinstance(delay, datetime):
         if delay.utcoffset() is None:
             raise ValueError(f"The start of job {step!r}, {delay}, has no time zone. Pass an aware datetime.")
-        return options._replace(job_start_us=max(to_unix_us(delay), 0))
+        return options._replace(job_delay_s=JobDate(to_unix_us(delay)))
     if not isinstance(delay, timedelta):
         raise TypeError(f"The delay of job {step!r} must be a timedelta or a datetime, not {type(delay).__name__}.")
     if delay.total_seconds() > _DELAY_MAX_S:
@@ -134,10 +139,7 @@ class JobWithOptions(Generic[P, R]):
         workflow = self._workflow
         beginning: Callable[..., Any] = workflow.beginning
         if self._options != _DEFAULTS:
-            options = self._options._asdict()
-            if not self._options.job_start_us:
-                del options["job_start_us"]  # ``Beginning.given`` must be the hash that release 0.7.0 computes.
-            beginning = partial(beginning, **options)
+            beginning = partial(beginning, **self._options._asdict())
         if isinstance(target, Follower):
             target.keep(workflow)
         pid = PersistenceId.checked(workflow.name, id)
@@ -187,12 +189,12 @@ class _JobSignature(Signature):
         bound = super().bind(args, kwargs)
         if kwargs:
             # The options may come from the SQL inbox, which dead-letters a row on ``TypeError``.
-            key, priority, delay_s, _ = bound[-_COUNT:]
+            key, priority, delay_s = bound[-_COUNT:]
             try:
                 check_turn(f"job {self.name!r}", key, priority)
             except ValueError as error:
                 raise TypeError(str(error)) from None
-            if not 0 <= (delay_s or 0) <= _DELAY_MAX_S:
+            if not isinstance(delay_s, JobDate) and not 0 <= delay_s <= _DELAY_MAX_S:
                 raise TypeError(f"The delay of job {self.name!r} must be from 0 to ten years, not {delay_s} s.")
         return bound
 
@@ -207,9 +209,6 @@ class _JobSignature(Signature):
             return arguments
         # The options go first, because ``earlier_beginnings`` expects a newly added parameter at the end.
         given = {name: value for name, value in zip(JobOptions._fields, options, strict=True) if value}
-        if "job_start_us" in given:
-            # Release 0.7.0 would drop the unknown option, and start the step early. This makes it hold the job.
-            given["job_delay_s"] = None
         return msgspec.msgpack.encode(given | msgspec.msgpack.decode(arguments, type=dict[str, msgspec.Raw]))
 
 
@@ -217,9 +216,9 @@ def _workflow_function(step: JobStep) -> Callable[..., Any]:
     """Return a workflow function that awaits ``step``, and has its stored parameters and the options."""
 
     async def job(run: Run, /, *args: Any, **kwargs: Any) -> Any:
-        key, priority, delay_s, start_us = map(kwargs.pop, JobOptions._fields)
-        if start_us:
-            delay_s = max(start_us - to_unix_us(run.now), 0) / 1e6
+        key, priority, delay_s = map(kwargs.pop, JobOptions._fields)
+        if isinstance(delay_s, JobDate):
+            delay_s = max(delay_s.start_us - to_unix_us(run.now), 0) / 1e6
         if delay_s:
             await asyncio.sleep(delay_s)
         execution = current_execution()
@@ -236,7 +235,7 @@ def _workflow_function(step: JobStep) -> Callable[..., Any]:
     ]
     vars(job).update(__signature__=inspect.Signature(parameters), __wrapped__=declared)
     types: dict[str, Any] = {name: type(default) for name, default in options.items()}
-    job.__annotations__ = hints | types | {"job_delay_s": float | None}
+    job.__annotations__ = hints | types | {"job_delay_s": float | JobDate}
     # The name is part of a start's digest, so it is the stored name, which survives a renaming of the function.
     job.__name__, job.__qualname__ = step.name, f"{declared.__qualname__}.job"
     job.__module__, job.__doc__ = declared.__module__, declared.__doc__

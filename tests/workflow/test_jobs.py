@@ -240,6 +240,16 @@ async def test_replace_moves_a_date_and_a_fork_keeps_it(actor_system):
     assert calls == ["moved"]
 
 
+@step
+async def bj_stamp(job_start_us: int) -> int:
+    return job_start_us
+
+
+async def test_a_date_reserves_no_name_of_a_parameter(actor_system):
+    system = await actor_system()
+    assert await system.get(bj_stamp.delayed(now(system) + HOUR), "j")(7) == 7
+
+
 @workflow
 async def bj_dating(run: Run) -> None:
     when = run.now + HOUR
@@ -340,7 +350,7 @@ async def test_sql_starts_a_job_that_the_program_has_never_used(postgres):
     schema = postgres.new_schema()
     url = f"{postgres.url}&schema={schema}"
     rows = [
-        ("good", '{"name": "a", "job_key": "ann", "job_priority": 1}'),
+        ("good", '{"name": "a", "job_key": "ann", "job_priority": 1, "job_delay_s": {"start_us": 1}}'),
         ("priority", '{"name": "b", "job_priority": 1000001}'),
         ("delay", '{"name": "c", "job_delay_s": 1e300}'),
     ]

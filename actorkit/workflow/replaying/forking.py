@@ -260,8 +260,11 @@ def _shared_children(original: _Original, keep: int) -> list[str]:
 def _with_remaining_delay(began: Began, now_us: int) -> bytes:
     """Return the arguments of a job, with the part of its delay that has not passed."""
     arguments = marked_arguments(began.arguments)
-    if "job_delay_s" in arguments and "job_start_us" not in arguments:
-        delay_s = msgspec.msgpack.decode(arguments["job_delay_s"], type=float)
+    delay_s = None
+    if "job_delay_s" in arguments:
+        delay_s = msgspec.msgpack.decode(arguments["job_delay_s"])
+    # A ``JobDate`` stays as it is.
+    if isinstance(delay_s, int | float):
         passed_s = min(max(now_us - began.now_us, 0) / 1e6, delay_s)
         arguments["job_delay_s"] = msgspec.Raw(msgspec.msgpack.encode(delay_s - passed_s))
     return stored_arguments(arguments)
