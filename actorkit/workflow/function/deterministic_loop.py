@@ -101,6 +101,8 @@ class DeterministicLoop(BareLoop):
         """Called when an ``except`` or ``finally`` block starts a timer, with the error that it handles."""
         self.has_new_wait: Callable[[], object] = _nothing
         """Returns whether the function has begun to wait for a signal since the newest outcome."""
+        self.awaits_outcome: Callable[[], object] = _nothing
+        """Returns whether a step, a wait or a timer is pending. Without one, no cleanup can ever end."""
         self.spared: dict[asyncio.Task[Any], None] = {}
         """The tasks that are cancelled as soon as no task is cleaning up after an earlier cancellation."""
         self.failed: list[ref[FunctionTask[Any]]] = []
@@ -144,7 +146,7 @@ class DeterministicLoop(BareLoop):
         try:
             for _ in range(_CALLS_UNTIL_WAITING_MAX):
                 if not ready:
-                    if not self.spared or self.is_cleaning_up:
+                    if not self.spared or (self.is_cleaning_up and self.awaits_outcome()):
                         return
                     for task in self.spared:
                         task.cancel()
@@ -239,7 +241,7 @@ class DeterministicLoop(BareLoop):
 
     def drop(self) -> None:
         """Cancel and discard all tasks. The caller must make sure that their ``finally`` blocks have no effect."""
-        self.on_clock = self.on_error = self.on_handler_timer = self.has_new_wait = _nothing
+        self.on_clock = self.on_error = self.on_handler_timer = self.has_new_wait = self.awaits_outcome = _nothing
         self.spared.clear()
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.

@@ -127,4 +127,6 @@ def waiting_for(execution: FunctionExecution, children: Iterable[str], slots: It
         shown.append(f"timer at {from_unix_us(timer_us):%Y-%m-%dT%H:%M:%SZ}")
     elif timer_us is not None and not shown:
         shown.append("a timer that never fires")
+    if execution.loop.spared:
+        shown.append("the end of a cleanup, which delays a cancellation")
     return tuple(shown)

@@ -6,15 +6,23 @@ import asyncio
 import gc
 import inspect
 import sys
-from collections.abc import Callable, Generator
-from types import CodeType
-from typing import Any, Protocol, TypeVar, cast
+from collections.abc import Callable, Generator, Iterator
+from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, GeneratorType
+from typing import Any, Final, Protocol, TypeVar, cast
 
+from actorkit.analysis.bytecode import cleanup_lines
 from actorkit.logs import get_logger
 
 T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")
+
+_FRAME_AND_AWAITED: Final[dict[type, tuple[str, str]]] = {
+    CoroutineType: ("cr_frame", "cr_await"),
+    AsyncGeneratorType: ("ag_frame", "ag_await"),
+    GeneratorType: ("gi_frame", "gi_yieldfrom"),
+}
+_RESUMABLE: Final = (CoroutineType, AsyncGeneratorType, Generator)
 
 
 class _Loop(Protocol):
@@ -32,6 +40,8 @@ class FunctionTask(asyncio.Task[T]):
     """A task that is hashed by its number, so that sets of tasks, as in ``asyncio.wait``, have a repeatable order."""
 
     creators: frozenset[CodeType] = frozenset()
+    is_collected = False
+    """True once ``asyncio.wait`` or ``as_completed`` has taken the task. Their caller may retrieve its error later."""
     _is_retrieved = False
     """asyncio's own record of this is private, and ``cancel()`` of a failed task would clear it."""
 
@@ -50,8 +60,11 @@ class FunctionTask(asyncio.Task[T]):
         if loop.rules > 3 and self.is_about_to_wait:
             # Without a positive timeout, ``wait_for`` cancels its task before the task has begun.
             caller = sys._getframe(2)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
-            if caller.f_code is asyncio.wait_for.__code__ and caller.f_locals["timeout"] <= 0:
-                self.get_loop().call_later(caller.f_locals["timeout"], super().cancel)
+            timeout = None
+            if caller.f_code is asyncio.wait_for.__code__:
+                timeout = caller.f_locals["timeout"]
+            if timeout is not None and timeout <= 0:
+                self.get_loop().call_later(timeout, super().cancel)
                 return True
         return super().cancel(msg)
 
@@ -64,21 +77,23 @@ class FunctionTask(asyncio.Task[T]):
 
     @property
     def is_cleaning_up(self) -> bool:
-        """True if the task waits in a block that handles a cancellation: ``except``, ``finally`` or an exit.
+        """True if the task was cancelled, and waits in a ``finally`` block or in a block that handles a cancellation.
 
         ``sys.exception()`` cannot tell: a helper that has caught an error no longer sees the one that its caller
         handles. But a suspended coroutine keeps the error that it handles, as the last object that it refers to.
         """
-        awaited: object = self.get_coro()
-        while awaited is not None:
-            if not _can_await(awaited):
-                # The awaitable of ``anext`` wraps a generator. That of a future wraps none.
-                awaited = next(filter(_can_await, gc.get_referents(awaited)), None)
-            elif _comes_from_cancellation(gc.get_referents(awaited)[-1]):
-                return True
-            else:
-                awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
-        return False
+        if not self.cancelling():
+            return False
+        return any(
+            _comes_from_cancellation(gc.get_referents(each)[-1], set())
+            # No error passes through the block if the function has caught the cancellation inside the ``try``.
+            or frame.f_lineno in cleanup_lines(frame.f_code, exits=False)
+            for each, frame in _suspended(self.get_coro())
+        )
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:  # type: ignore[override]
+        self.is_collected |= getattr(fn, "__module__", "") == "asyncio.tasks"
+        super().add_done_callback(fn, **options)
 
     def __await__(self) -> Generator[Any, None, T]:
         # A task that ends later wakes its waiter through ``result``.
@@ -115,17 +130,31 @@ def report_error(loop: _Loop, task: str, error: BaseException | None) -> None:
         _log.error("workflow.task_failed", run=loop.name, task=task, hint=hint, exc_info=error)
 
 
-def _can_await(value: object) -> bool:
-    return inspect.iscoroutine(value) or inspect.isasyncgen(value)
+def _suspended(awaited: object) -> Iterator[tuple[object, FrameType]]:
+    """Yield a coroutine, and the coroutines and generators that it waits in, each with its frame."""
+    while awaited is not None:
+        names = _FRAME_AND_AWAITED.get(type(awaited))
+        if names is None:
+            # The awaitables of ``anext`` and ``__await__`` wrap what they resume. That of a future wraps nothing.
+            wrapped = (each for each in gc.get_referents(awaited) if isinstance(each, _RESUMABLE))
+            awaited = next(cast("Iterator[object]", wrapped), None)
+            continue
+        frame = getattr(awaited, names[0])
+        if frame is not None:
+            yield awaited, frame
+        awaited = getattr(awaited, names[1])
 
 
-def _comes_from_cancellation(error: object) -> bool:
-    seen: set[int] = set()
+def _comes_from_cancellation(error: object, seen: set[int]) -> bool:
     while isinstance(error, BaseException) and id(error) not in seen:
         if isinstance(error, asyncio.CancelledError):
             return True
         seen.add(id(error))
-        if isinstance(error, TimeoutError) and isinstance(error.__cause__, asyncio.CancelledError):
+        if isinstance(error, BaseExceptionGroup):
+            error = cast("BaseExceptionGroup[BaseException]", error)
+            if any(_comes_from_cancellation(each, seen) for each in error.exceptions):
+                return True
+        elif isinstance(error, TimeoutError) and isinstance(error.__cause__, asyncio.CancelledError):
             # That cancellation was the timeout's own, and is over.
             error = error.__cause__
         error = error.__context__

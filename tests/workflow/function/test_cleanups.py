@@ -99,11 +99,44 @@ async def in_a_task_group():
         group.create_task(in_finally())
 
 
+async def in_except_star():
+    try:
+        await asyncio.sleep(3600)
+    except* asyncio.CancelledError:
+        await release()
+        raise
+
+
+async def after_a_caught_cancellation():
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        return
+    finally:
+        await release()
+
+
+async def in_anext_with_a_default():
+    async def pages():
+        yield await in_except()
+
+    await anext(pages(), None)
+
+
+async def in_an_awaitable():
+    class Lease:
+        def __await__(self):
+            yield from in_except().__await__()
+
+    await Lease()
+
+
 SHAPES = {
     each.__name__: each
     for each in (
         *(in_finally, in_except, after_a_caught_error, in_a_nested_handler, in_an_exit, in_a_generator),
         *(in_an_earlier_task, in_an_awaited_task, beside_a_sleep, in_a_task_group),
+        *(in_except_star, after_a_caught_cancellation, in_anext_with_a_default, in_an_awaitable),
     )
 }
 
@@ -134,7 +167,8 @@ async def test_a_second_cancellation_lets_the_cleanup_end(actor_system, shape):
 async def test_a_replay_spares_the_cleanup_too(actor_system):
     system = await actor_system()
     await cancelled_twice(system.get(crawl, "r"), "in_except")
-    await reaches(system.get(crawl, "r"), "waiting")
+    status = await reaches(system.get(crawl, "r"), "waiting")
+    assert "cleanup" in status.waiting_for[-1]
     system = await restarted(actor_system, system)
     await reaches(system.get(crawl, "r"), "refused")
     assert effects == ["released"]
@@ -167,6 +201,9 @@ async def survivor(run: Run, cleanup_s: float, then: str) -> None:
         await asyncio.sleep(3600)
     except asyncio.CancelledError:
         await slow("released", cleanup_s)
+        if then == "uncancels":
+            asyncio.current_task().uncancel()
+            await asyncio.sleep(3600)
     if then == "again":
         run.again(survivor, cleanup_s, then)
     if then == "commit":
@@ -182,7 +219,10 @@ async def survivor(run: Run, cleanup_s: float, then: str) -> None:
 
 @pytest.mark.parametrize(
     ("cleanup_s", "then"),
-    [(1, "sleep"), (1, "handles a timeout"), (100, "sleep"), (100, "return"), (100, "again"), (100, "commit")],
+    [
+        *((1, then) for then in ("sleep", "handles a timeout", "uncancels")),
+        *((100, then) for then in ("sleep", "return", "again", "commit", "uncancels")),
+    ],
 )
 async def test_a_function_that_goes_on_after_a_cancellation_is_cancelled_by_the_next(actor_system, cleanup_s, then):
     run = (await actor_system()).get(survivor, "r")
@@ -204,6 +244,25 @@ async def test_a_return_waits_for_the_cleanup_of_a_cancelled_task(actor_system):
         await (await actor_system()).get(race, "r")()
     assert effects == ["won", "released"]
     assert "workflow.steps_cut_off" not in [line["event"] for line in lines]
+
+
+@workflow(name="cleanups-flush")
+async def flush(run: Run) -> str:
+    is_flushed = asyncio.Event()
+
+    async def write():
+        await release()
+        is_flushed.set()
+
+    tasks = [asyncio.create_task(write()), asyncio.create_task(in_finally(is_flushed.wait))]
+    await asyncio.sleep(1)
+    for task in tasks:
+        task.cancel()
+    return "returned"
+
+
+async def test_a_return_does_not_wait_for_a_cleanup_that_can_never_end(actor_system):
+    assert await asyncio.wait_for((await actor_system()).get(flush, "r")(), 10) == "returned"
 
 
 @workflow(name="cleanups-stubborn")

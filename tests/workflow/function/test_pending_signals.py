@@ -169,3 +169,29 @@ async def test_the_status_names_a_pending_signal_that_no_wait_matches(actor_syst
     assert (await reaches(run, "waiting")).why == ""
     await run.signal(FinalApproval("eve"))
     assert "FinalApproval" in (await reaches(run, "waiting")).why
+
+
+@workflow(name="pending-faulty")
+async def faulty(run: Run) -> None:
+    try:
+        int("x")
+    finally:
+        await run.wait(str | bool)
+
+
+async def test_a_bug_holds_the_run_before_a_wait_for_a_union_in_its_finally_block(actor_system):
+    run = (await actor_system()).get(faulty, "r")
+    await run.start()
+    assert "ValueError" in (await reaches(run, "held")).why
+
+
+@workflow(name="pending-unlimited")
+async def unlimited(run: Run) -> bool:
+    async def give_up():
+        return asyncio.create_task(run.wait(str)).cancel()
+
+    return await asyncio.wait_for(give_up(), None)
+
+
+async def test_a_helper_in_wait_for_without_a_timeout_cancels_a_new_wait(actor_system):
+    assert await asyncio.wait_for((await actor_system()).get(unlimited, "r")(), 10)

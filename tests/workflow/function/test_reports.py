@@ -84,6 +84,30 @@ async def test_a_rejection_is_logged_once_nothing_can_retrieve_it(actor_system, 
     assert len(logged("task_failed")) == in_all
 
 
+@workflow(name="reports-batch")
+async def batch(run: Run, how: str) -> None:
+    async def parse():
+        await asyncio.sleep(1)
+        return int("x")
+
+    tasks = [asyncio.create_task(parse()), asyncio.create_task(act("a")), asyncio.create_task(slow("b", 3))]
+    if how == "as_completed":
+        for each in asyncio.as_completed(tasks):
+            with suppress(ValueError):
+                await each
+            await asyncio.sleep(2)
+    else:
+        await asyncio.wait(tasks)
+    if how == "wait":
+        tasks[0].exception()
+
+
+@pytest.mark.parametrize(("how", "lines"), [("wait", 0), ("as_completed", 0), ("ignored", 1)])
+async def test_an_error_that_the_function_collects_is_not_logged(actor_system, logged, how, lines):
+    await (await actor_system()).get(batch, "r")(how)
+    assert len(logged("task_failed")) == lines
+
+
 @workflow(name="reports-order")
 async def order(run: Run, ending: str) -> None:
     tasks = [asyncio.create_task(slow("receipt", 100)), asyncio.create_task(run.wait(bool))]
