@@ -155,6 +155,8 @@ class DeterministicLoop(BareLoop):
                 call = ready.popleft()
                 if call.callback is not None:
                     call.context.run(call.callback, *call.args)
+                # On Python 3.12 a task's error refers to this frame. A cycle would delay the report of a dropped task.
+                del call
         finally:
             sys.set_asyncgen_hooks(*hooks)
             leave_loop(before)

@@ -91,7 +91,7 @@ class FunctionTask(asyncio.Task[T]):
             for each, frame in _suspended(self.get_coro())
         )
 
-    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:  # type: ignore[override]
+    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:
         self.is_collected |= getattr(fn, "__module__", "") == "asyncio.tasks"
         super().add_done_callback(fn, **options)
 

@@ -12,7 +12,7 @@ import msgspec
 from actorkit.errors import Rejected
 from actorkit.workflow.events import Answered, Attempts, PendingSignal, Restarts, Segment
 from actorkit.workflow.model.beginnings import Beginning
-from actorkit.workflow.model.replay_rules import RULES
+from actorkit.workflow.model.replay_rules import COMMON_RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.output import ChannelParts, Cut
 
@@ -102,7 +102,8 @@ class ForkPlan(msgspec.Struct, frozen=True):
     context: dict[str, str]
     segments: tuple[Segment, ...] = ()
     outcomes: bytes = b""
-    rules: int = RULES
+    rules: int = COMMON_RULES
+    """The default must stay, because a call's digest leaves it out."""
     committed_after: int | None = None
     restarts: Restarts = {}
     id_check: str = ""

@@ -112,6 +112,16 @@ async def test_a_run_that_begins_beside_a_node_of_0_7_0_keeps_the_rules_of_that_
     assert await run.result() == []
 
 
+@pytest.mark.pure
+async def test_a_fork_from_the_start_beside_a_node_of_0_7_0_has_the_rules_of_that_node(actor_system, monkeypatch):
+    run = (await actor_system()).get(batch, "r")
+    await run()
+    monkeypatch.setattr(Since, "REPLAY_RULES_4", 1000)
+    fork = await run.fork("f")
+    await fork.signal(1)
+    assert await fork.result() == []
+
+
 @workflow(name="pending-panel")
 async def panel(run: Run) -> list[str]:
     with suppress(TimeoutError):
