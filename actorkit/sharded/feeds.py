@@ -228,8 +228,8 @@ class Feed:
 
 async def join(actor: Any, query: str, arguments: bytes, digest: bytes, address: str, seat: int) -> str:
     """Run a query for a new follower. Return why that is impossible, if it is no failure of the actor."""
-    activation = actor.__activation__
-    cell = activation.home
+    activation: Activation = actor.__activation__
+    cell: Any = activation.home
     handler = cell.type.by_stored_name.get(query)
     if handler is None or handler.kind is not SHARDED_QUERY:
         return f"the program of its owner has no query {query!r}. Deploy the query to all nodes before you follow it"
