@@ -44,6 +44,7 @@ class FollowRoute(Route):
         self._streams = streams
         self._settings = settings
         self._arguments = Arguments(handler.signature, self.where)
+        self._arguments.subject = "The query string"
         self._last: tuple[Update[Any] | None, bytes] = None, b""
         self._texts: dict[str, Parameter] = {}
         """Reads each parameter as a member of a JSON body: a string as it is, and anything else as JSON."""

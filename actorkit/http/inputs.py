@@ -135,6 +135,9 @@ class Body:
     compared with the schema that the OpenAPI document shows. The decoder then checks the values.
     """
 
+    subject = "The body"
+    """What an error calls the input."""
+
     def __init__(self, describe: Callable[[Schemas], Schema], decode: Callable[[str], dict[str, Any]]) -> None:
         self.describe = describe
         self._decode = decode
@@ -156,20 +159,20 @@ class Body:
         except (ValueTooLarge, DeclarationError):
             raise
         except (*UNDECODABLE, TypeError) as error:
-            raise _undecodable("The body", error) from None
+            raise _undecodable(self.subject, error) from None
 
     def _read_misfit(self, root: list[Any], fault: str, settings: ApiSettings) -> dict[str, Any]:
         """Read a body that differs from its schema, if it does so only where a validator takes any input."""
         check = _Check(self._named, settings.values_max, trusts_validators=True)
         remaining = check.fault(root, 0, self._schema, settings.depth_max)
         if remaining:
-            raise invalid(f"The body is invalid at ${remaining}")
+            raise invalid(f"{self.subject} is invalid at ${remaining}")
         try:
             return self._decoded(root, check)
         except ValueTooLarge:
             raise
         except Exception:  # noqa: BLE001 - a validator that expects the declared type may raise anything
-            raise invalid(f"The body is invalid at ${fault}") from None
+            raise invalid(f"{self.subject} is invalid at ${fault}") from None
 
     def _decoded(self, root: list[Any], check: _Check) -> dict[str, Any]:
         for parent, key in check.integers:

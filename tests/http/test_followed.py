@@ -87,6 +87,7 @@ async def test_arguments_are_checked_and_authorize_sees_what_the_query_gets(serv
         assert (await next_page(lines))["value"] == "3 AWAY ()"
     for wrong in ("", "row=0", "row=x", "row=1&side=left", "row=1&other=2", "row=1&row=2", 'row=1,"side":"away"'):
         assert problem(await http.get(f"/match/m/seats?{wrong}")) == (400, "invalid-request")
+    assert "query string" in (await http.get("/match/m/seats")).json()["detail"]
     assert (await http.get("/match/m/score?name=banned")).status_code == 409
 
 
