@@ -241,6 +241,7 @@ def _loads(before: _Look, now: _Look, between_s: float) -> list[_Load]:
 
 def _table(loads: list[_Load], now: _Look) -> Table:
     table = table_of("name", "status", "entities", "cmd/s", "query/s", "reject/s", "queue", "runs", "MB")
+    table.collapse_padding = True  # It then fits into 80 columns.
     for load, (_, _, problem) in zip(loads, now.values(), strict=True):
         if load.entities is None:
             table.add_row(load.name, load.status, problem and f"({problem})")

@@ -275,7 +275,7 @@ def rebuild(
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.tools import admin
+        from actorkit.projection.database import admin
 
         state = await _state_of(engine, kept, name, version)
         found = state.version
@@ -311,7 +311,7 @@ def accept(name: str, version: int | None, database: str) -> None:
     """Keep a projection's rows, and clear its reports of changed handlers and skipped events."""
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.tools import admin
+        from actorkit.projection.database import admin
 
         found = await _version_of(engine, kept, name, version)
         async with kept.exclusive(engine) as db:
@@ -358,7 +358,7 @@ def drop(name: str, version: int, force: bool, database: str) -> None:
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.tools import admin
+        from actorkit.projection.database import admin
 
         await _version_of(engine, kept, name, version)
         async with kept.exclusive(engine) as db:

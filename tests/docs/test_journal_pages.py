@@ -81,7 +81,7 @@ async def databases(postgres: PostgresServer) -> AsyncIterator[list[Database]]:
 async def test_each_role_can_do_its_part_and_the_posted_command_is_carried_out(
     databases: list[Database], tmp_path: Path
 ) -> None:
-    grants, transaction, _ = SQL_BLOCKS
+    grants, _sizes, transaction, _ = SQL_BLOCKS
     database = databases[0]
     await database.execute(f"""
         CREATE ROLE owner LOGIN; CREATE ROLE nodes LOGIN; CREATE ROLE website LOGIN;

@@ -16,6 +16,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection.database import postgres_names
+from actorkit.projection.database.admin import rebuild
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.kept import (
     CODE,
@@ -32,7 +33,6 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.database.views import SwitchFailed, owners, show
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.outputs import Output
-from actorkit.projection.tools.admin import rebuild
 
 _log = structlog.get_logger("actorkit.projection")
 

@@ -1,5 +1,5 @@
 """What an operator runs on a projection from outside.
 
-- ``admin``: rebuilds or drops a version. ``sinks``: moves the place of a sink.
+- ``sinks``: moves the place of a sink.
 - ``watching``: shows the progress. ``verifying``, ``verifying_topics``: compare a table or a topic with the journal.
 """

@@ -14,6 +14,7 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.events import last_position_where
 from actorkit.journal.reading.identity import journal_id
 from actorkit.persistence.records import stamp_of
+from actorkit.projection.database.admin import locked, rows_of
 from actorkit.projection.database.kept import (
     CURSOR,
     DATABASE,
@@ -28,7 +29,6 @@ from actorkit.projection.database.migrations import migrate
 from actorkit.projection.logs.cursors import Cursor
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.running.health import journal_problem
-from actorkit.projection.tools.admin import locked, rows_of
 
 
 async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: int, time_us: int) -> int:

@@ -1,4 +1,4 @@
-"""An operator's changes to a projection that touch its tables: rebuilding a version and dropping one."""
+"""The changes to a projection that touch its tables: rebuilding a version and dropping one."""
 
 from __future__ import annotations
 
