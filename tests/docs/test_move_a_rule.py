@@ -130,6 +130,7 @@ def shop(new_shop):
 
 
 @pytest.mark.cpu_max_s(30)
+@pytest.mark.timeout(600)
 def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_backup(shop, new_shop):
     node = shop.start_node()
     shop.shell(MOVE_IN)
@@ -155,6 +156,7 @@ def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_back
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
 def test_a_move_that_cannot_finish_changes_nothing_and_can_be_repeated(shop):
     def fails(script):
         return shop.start("sh", "-c", script).wait(PATIENCE_S) != 0
@@ -179,6 +181,7 @@ def test_a_move_that_cannot_finish_changes_nothing_and_can_be_repeated(shop):
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
 def test_products_move_in_and_back_under_traffic_with_a_kill_and_a_backup(shop, new_shop, tmp_path):
     node = shop.start_node()
     traffic = shop.start("python", "-c", TRAFFIC)
