@@ -392,7 +392,7 @@ class DeterministicLoop(BareLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Report the error of a future that was never awaited, such as that of ``gather``. Tasks report their own."""
-        report_error(self, context["message"], context.get("exception"))
+        report_error(cast("Any", self), context["message"], context.get("exception"))
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(

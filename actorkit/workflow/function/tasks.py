@@ -22,7 +22,6 @@ _FRAME_AND_AWAITED: Final[dict[type, tuple[str, str]]] = {
     AsyncGeneratorType: ("ag_frame", "ag_await"),
     GeneratorType: ("gi_frame", "gi_yieldfrom"),
 }
-_RESUMABLE: Final = (CoroutineType, AsyncGeneratorType, Generator)
 
 
 class _Loop(Protocol):
@@ -130,14 +129,17 @@ def report_error(loop: _Loop, task: str, error: BaseException | None) -> None:
         _log.error("workflow.task_failed", run=loop.name, task=task, hint=hint, exc_info=error)
 
 
+def _can_resume(value: object) -> bool:
+    return isinstance(value, CoroutineType | AsyncGeneratorType | Generator)
+
+
 def _suspended(awaited: object) -> Iterator[tuple[object, FrameType]]:
     """Yield a coroutine, and the coroutines and generators that it waits in, each with its frame."""
     while awaited is not None:
         names = _FRAME_AND_AWAITED.get(type(awaited))
         if names is None:
             # The awaitables of ``anext`` and ``__await__`` wrap what they resume. That of a future wraps nothing.
-            wrapped = (each for each in gc.get_referents(awaited) if isinstance(each, _RESUMABLE))
-            awaited = next(cast("Iterator[object]", wrapped), None)
+            awaited = next(filter(_can_resume, gc.get_referents(awaited)), None)
             continue
         frame = getattr(awaited, names[0])
         if frame is not None:

@@ -103,7 +103,7 @@ class ForkPlan(msgspec.Struct, frozen=True):
     segments: tuple[Segment, ...] = ()
     outcomes: bytes = b""
     rules: int = COMMON_RULES
-    """The default must stay, because a call's digest leaves it out."""
+    """The rules of the ``segments``. The default must stay, because a call's digest leaves it out."""
     committed_after: int | None = None
     restarts: Restarts = {}
     id_check: str = ""

@@ -32,7 +32,6 @@ from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import trace_of_run
 from actorkit.workflow.model.messages import ForkPlan, HistorySummary
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, StepOutcome, decode_rejection, encode_outcomes
-from actorkit.workflow.model.replay_rules import COMMON_RULES
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.model.step_names import called, called_stream, stored_label
 from actorkit.workflow.replaying.effects import has_effect, is_failure, is_sql, reversals
@@ -124,9 +123,6 @@ async def fork(
             return new
         raise
     members = region.services.provided(Cluster).members
-    if not plan.outcomes and any(each.owns and each.protocol < Since.REPLAY_RULES_4 for each in members):
-        # A node of 0.7.0 would store a higher version in ``Began.rules``.
-        plan = replace(plan, rules=min(plan.rules, COMMON_RULES))
     if older := [str(each.node) for each in members if each.owns and each.protocol < Since.FORK_CHECKS]:
         if not force and (owner is not None or plan.restarts or plan.id_check):
             raise Rejected(

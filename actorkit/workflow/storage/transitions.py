@@ -177,7 +177,7 @@ class RunTransitions(PersistentActor[S, Any]):
             scope = key_scope(at, keys.seed, is_first_of_id=not state.phase and not keys.salted)
 
         rules = RULES
-        if fork is not None:
+        if fork is not None and fork.segments:
             rules = fork.rules
         elif protocol < Since.REPLAY_RULES_4:
             rules = COMMON_RULES

@@ -113,13 +113,14 @@ async def test_a_run_that_begins_beside_a_node_of_0_7_0_keeps_the_rules_of_that_
 
 
 @pytest.mark.pure
-async def test_a_fork_from_the_start_beside_a_node_of_0_7_0_has_the_rules_of_that_node(actor_system, monkeypatch):
+@pytest.mark.parametrize(("older", "received"), [(0, [1]), (1, [])])
+async def test_a_fork_from_the_start_has_the_rules_of_a_new_run(actor_system, monkeypatch, older, received):
+    monkeypatch.setattr(Versions, "owners_protocol", lambda _: Since.REPLAY_RULES_4 - older)
     run = (await actor_system()).get(batch, "r")
     await run()
-    monkeypatch.setattr(Since, "REPLAY_RULES_4", 1000)
     fork = await run.fork("f")
     await fork.signal(1)
-    assert await fork.result() == []
+    assert await fork.result() == received
 
 
 @workflow(name="pending-panel")
