@@ -12,7 +12,7 @@ from typing import Any, Final, ParamSpec, cast
 
 from actorkit.ids import PersistenceId
 from actorkit.limits.entity import LimitEntity
-from actorkit.limits.rules import Rules
+from actorkit.limits.rules import DECLARED, Rules
 from actorkit.limits.tickets import LIMIT_TYPE, signal_name
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration
@@ -178,6 +178,11 @@ class Permit:
         if self._context is not None and self not in self._tickets.permits.suspended:
             self._tickets.permits.suspended.add(self)
             self._context.copy().run(execution.loop.clean_up, self._acquire_again())
+
+    @property
+    def declares_rate(self) -> bool:
+        rules = DECLARED.get(self._limit.id, [self._rules])[0]
+        return rules.total.per_second is not None or rules.each_key.per_second is not None
 
     def reschedule(self, target: CallTarget, late_us: int) -> Call[int]:
         """Implements ``late_steps.Scope``. The call is no step, so it leaves no trace in the run's history."""

@@ -71,6 +71,30 @@ async def test_the_wait_for_a_new_turn_lets_no_permit_expire(actor_system):
 
 
 @workflow
+async def lim_in_order(run: Run) -> None:
+    async with gpu(run):
+        await asyncio.gather(*(lim_use(f"{run.id}{number}", 0) for number in range(8)))
+
+
+@pytest.mark.thorough
+async def test_the_late_steps_of_a_block_keep_their_order(actor_system, monkeypatch):
+    def refuse_once(*_):
+        monkeypatch.undo()
+        raise Overloaded("a queue", limit=1)
+
+    declare(Rule(per_second=1))
+    system = await actor_system(shards=1)
+    await system.get(lim_blocker, "b").start(20)
+    for id in "abcd":
+        await system.get(lim_in_order, id).start()
+    monkeypatch.setattr(Permit, "reschedule", refuse_once)
+    system = await restarted(actor_system, system, shards=1)
+    for id in "abcd":
+        await system.get(lim_in_order, id).result()
+        assert [name for name in usage.order if name[0] == id] == [f"{id}{number}" for number in range(8)]
+
+
+@workflow
 async def lim_two_stages(run: Run, width: int) -> None:
     async with gpu(run):
         await lim_use("first", 3)
@@ -108,16 +132,21 @@ async def test_a_run_that_waits_for_its_new_turn_can_be_cancelled(actor_system):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("error", "warnings"), [(Overloaded("a queue", limit=1), 0), (Unavailable("the limit", "no such command"), 1)]
+    ("rule", "error", "warnings"),
+    [
+        (Rule(per_second=1), Overloaded("a queue", limit=1), 0),
+        (Rule(per_second=1), Unavailable("the limit", "no such command"), 1),
+        (Rule(at_once=1), Unavailable("the limit", "no such command"), 0),
+    ],
 )
 async def test_a_step_asks_a_busy_limit_again_and_starts_without_an_absent_one(
-    actor_system, monkeypatch, error, warnings
+    actor_system, monkeypatch, rule, error, warnings
 ):
     def refuse_once(*_):
         monkeypatch.undo()
         raise error
 
-    declare(Rule(per_second=1))
+    declare(rule)
     system = await actor_system()
     await system.get(lim_two_stages, "r").start(1)
     await until(lambda: usage.order)

@@ -38,6 +38,7 @@ class Dispatcher(Protocol):
     forwarding: set[OpenStep]
     notable: dict[OpenStep, None]
     deferred: list[OpenStep]
+    late: dict[tuple[object, ...], list[OpenStep]]
     dropped: dict[str, bytes]
     first_place: tuple[int, Place] | None
     surely_new: int

@@ -29,7 +29,7 @@ from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.child_cancel import ChildCancel
 from actorkit.workflow.runner.entity_step import EntityStep
-from actorkit.workflow.runner.late_steps import is_late, start_within_rates
+from actorkit.workflow.runner.late_steps import waits_for_turn
 from actorkit.workflow.runner.local_step import LocalStep
 from actorkit.workflow.runner.open_step import ABANDONED, OpenStep
 from actorkit.workflow.runner.pooled_step import PooledStep
@@ -83,6 +83,7 @@ class StepDispatcher:
         "is_leaving",
         "is_paused",
         "keeps_places",
+        "late",
         "notable",
         "open",
         "outcomes",
@@ -161,6 +162,8 @@ class StepDispatcher:
         """
         self.deferred: list[OpenStep] = []
         """The steps that do not start because the run is paused, or its shard is leaving this node."""
+        self.late: dict[tuple[object, ...], list[OpenStep]] = {}
+        """The steps that wait for a new turn at a rate, by their scopes. See ``late_steps``."""
         self.is_paused = False
         self.keeps_places = False
         """True if only the run's workflow is paused. Pools and limits then pass over its steps, which stay queued."""
@@ -441,7 +444,7 @@ class StepDispatcher:
                 pending.timer.cancel()
             pending.close(cancel=cancel)
         # Each step refers to this dispatcher, so a step that stayed here would need the garbage collector.
-        queues = self.blocked, self.deferred, self.delayed, self._exhausted
+        queues = self.blocked, self.deferred, self.delayed, self.late, self._exhausted
         for collection in (*queues, self.notable, self.forwarding, self.children, self.pooled):
             collection.clear()
 
@@ -489,9 +492,7 @@ class StepDispatcher:
         pending.attempt, pending.is_exhausted = pending.spent + 1, False
         if self.is_paused and not pending.may_run_elsewhere and not (self.keeps_places and pending.only_queues):
             self.deferred.append(pending)
-        elif pending.step.scopes and is_late(pending):
-            self.services.begin_task(start_within_rates(pending))
-        else:
+        elif not (pending.step.scopes and waits_for_turn(pending)):
             pending.start()
 
     def start_later(self, pending: OpenStep, delay_s: float) -> None:
