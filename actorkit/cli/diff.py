@@ -39,7 +39,7 @@ class _NotCompared(click.ClickException):
     metavar="MODULE",
     multiple=True,
     help="A module with entity classes or workflows. May be repeated. By default, the `modules` in each revision's "
-    "copy of the --config file, or else those that the journal names and that lie in the revision.",
+    "copy of the --config file, and for other types those that the journal names and that lie in the revision.",
 )
 @click.option("--type", "types", metavar="NAME", multiple=True, help="Compare only this entity type or workflow.")
 @click.option(
@@ -111,7 +111,7 @@ def _configured(load: Load) -> Load:
             config = Config(read_entries(copy))
     modules = [module_name(each) for each in _listed(config, "modules")]
     projections = [module_name(each.partition(":")[0]) for each in _listed(config, "projections")]
-    return msgspec.structs.replace(load, modules=load.modules or modules, projections=projections)
+    return msgspec.structs.replace(load, configured=modules, projections=projections)
 
 
 def _listed(config: Config, key: str) -> list[str]:

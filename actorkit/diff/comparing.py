@@ -206,7 +206,7 @@ class Comparison:
                         harm = "delivers the whole history again"
                     text = f"The sink {former} is replaced by {name}, which {harm}. "
                     text += f'To continue where {former} is, declare it with name="{former}".'
-                    if sink.has_own_name:
+                    if sink.may_be_meant:
                         self._report.notes.append(text)
                     else:
                         self._report.problems.append(f"{text} If you want a new sink, pass --ignore {name}.")

@@ -30,6 +30,8 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
     """If empty, those that the journal names."""
     password: str = ""
     """If not empty, it replaces the password of ``journal``."""
+    configured: list[str] = []
+    """Without ``modules``, these are imported first, and the journal names only the modules of other types."""
     projections: list[str] = []
     """Further modules, which may define sinks."""
 
@@ -43,8 +45,8 @@ class DeclaredView(msgspec.Struct, frozen=True):
 class DeclaredSink(msgspec.Struct, frozen=True):
     events: frozenset[str]
     everything: bool
-    has_own_name: bool
-    """False if its name is that of its class."""
+    may_be_meant: bool
+    """True if it has a ``name=``, or subclasses, which may be all that runs."""
 
 
 class Loaded(msgspec.Struct, frozen=True):

@@ -82,8 +82,10 @@ def _serve(requests: BinaryIO, replies: BinaryIO, runner: asyncio.Runner) -> Non
         try:
             if isinstance(request, Load):
                 # No loop runs during the imports, as in the user's own program.
-                modules = runner.run(worker.open(request))
-                loaded = runner.run(worker.loaded(request, _import(request, modules)))
+                named = runner.run(worker.open(request))
+                lacking, notes = _import(request, named)
+                loaded = runner.run(worker.loaded(request, lacking))
+                loaded.notes.extend(notes)
                 _describe_sinks(request, loaded)
                 reply: object = loaded
             else:
@@ -94,8 +96,8 @@ def _serve(requests: BinaryIO, replies: BinaryIO, runner: asyncio.Runner) -> Non
         replies.flush()
 
 
-def _import(request: Load, modules: list[str]) -> list[str]:
-    """Imports the revision's modules. Returns those that the journal names and the revision lacks."""
+def _import(request: Load, named: dict[str, list[str]]) -> tuple[list[str], list[str]]:
+    """Imports the revision's modules. Returns those that the journal names and the revision lacks, and notes."""
     if archive := os.environ.get(LOCATION_VARIABLE):
         os.environ[LOCATION_VARIABLE] = str(parse_location(archive))  # A relative path would change its meaning.
     os.chdir(request.directory)
@@ -113,6 +115,14 @@ def _import(request: Load, modules: list[str]) -> list[str]:
     # Editable installs and PYTHONPATH name directories of the working tree. The revision has its own.
     editable = filter(is_in_working_tree, [Path(each).resolve() for each in sys.path])
     sys.path[:0] = [*request.path, *(str(request.root / each.relative_to(request.checkout)) for each in editable)]
+    modules = request.modules
+    notes: list[str] = []
+    if not modules:
+        notes = _import_if_possible(request.configured, "The types")
+        if request.configured and not notes:
+            declared = declared_types(())
+            named = {type: names for type, names in named.items() if type not in declared}
+        modules = list(dict.fromkeys(name for names in named.values() for name in names))
     lacking: list[str] = []
     project = [Path(each) for each in (request.root, request.checkout) if each]
     for name in modules:
@@ -135,7 +145,18 @@ def _import(request: Load, modules: list[str]) -> list[str]:
                 f"{name} was imported from the working tree ({file}), not from the revision. Run the command in the "
                 "directory that contains the top-level package, and commit the file if it is new."
             )
-    return lacking
+    return lacking, notes
+
+
+def _import_if_possible(modules: list[str], what: str) -> list[str]:
+    """Returns a note for each module that fails."""
+    notes: list[str] = []
+    for name in modules:
+        try:
+            import_module(name)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the rest can be compared without its secrets or extras
+            notes.append(storable(f"{what} of {name} are not compared: importing it fails with {error!r}."))
+    return notes
 
 
 def _file_of(module: Any) -> Path:
@@ -154,17 +175,13 @@ def _model_names() -> list[str]:
 
 
 def _describe_sinks(request: Load, found: Loaded) -> None:
-    for name in request.projections:
-        try:
-            import_module(name)
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the rest can be compared without its secrets or extras
-            found.notes.append(storable(f"The sinks of {name} are not compared: importing it fails with {error!r}."))
+    found.notes.extend(_import_if_possible(request.projections, "The sinks"))
     module = sys.modules.get("actorkit.projection.projection")
     if module is not None:
         for cls in _subclasses(module.AtLeastOnce):
             events = frozenset(getattr(event, "event_name", event.__name__) for event in cls.handlers)
-            has_own_name = cls.projection_name != cls.__name__.lower()
-            found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything, has_own_name)
+            may_be_meant = cls.projection_name != cls.__name__.lower() or bool(cls.__subclasses__())
+            found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything, may_be_meant)
 
 
 class _Worker:
@@ -172,12 +189,11 @@ class _Worker:
         self._store: Store
         self._types: dict[str, EntityType] = {}
 
-    async def open(self, request: Load) -> list[str]:
-        """Opens the journal, and returns the modules to import."""
+    async def open(self, request: Load) -> dict[str, list[str]]:
+        """Opens the journal, and returns the modules that it names for each type."""
         self._store = await open_for_reading(request.journal, request.password)
         forms = await self._store.read_forms()
-        named = (module for type in sorted({form.type for form in forms.forms}) for module in modules_of(type, forms))
-        return request.modules or list(dict.fromkeys(named))
+        return {type: [*modules_of(type, forms)] for type in sorted({form.type for form in forms.forms})}
 
     async def loaded(self, request: Load, lacking: list[str]) -> Loaded:
         stored = sorted({form.type for form in (await self._store.read_forms()).forms})

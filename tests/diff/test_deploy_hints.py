@@ -61,3 +61,27 @@ def test_an_explicit_name_or_a_sink_that_cannot_be_imported_is_no_finding(reposi
     assert status == 0
     for expected, note in zip(noted, report["notes"], strict=True):
         assert expected in note
+
+
+@pytest.mark.heavy_except("secret")
+@pytest.mark.parametrize(
+    ("web", "noted"), [("raise KeyError('API_KEY')", ["API_KEY"]), ("", [])], ids=["secret", "no entities"]
+)
+def test_the_journal_names_the_modules_that_the_configured_ones_do_not_bring(repository, web, noted):
+    (repository.package / "web.py").write_text(web)
+    (repository.root / "actorkit.toml").write_text(CONFIG.replace("shop.domain", "shop.web"))
+    status, report = repository.diff("--config", "actorkit.toml")
+    assert status == 0
+    assert report["runs_compared"] == 2
+    for expected, note in zip(noted, report["notes"], strict=True):
+        assert expected in note
+
+
+@pytest.mark.heavy
+def test_a_renamed_base_class_of_a_sink_is_no_finding(repository):
+    sinks = SINKS.replace("Mailer", "Base") + "class Mailer(Base): ..."
+    (repository.package / "sinks.py").write_text(sinks)
+    repository.git("commit", "-qam", "third")
+    (repository.package / "sinks.py").write_text(sinks.replace("Base", "Common"))
+    status, _ = repository.diff("--config", "actorkit.toml")
+    assert status == 0
