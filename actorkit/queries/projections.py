@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.projection.database.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, Followed
+from actorkit.projection.database.kept import CURSOR, HAS_NOT_FAILED, KEEPS_ROWS, LETTER, STATE, WAITING, Followed
 from actorkit.projection.logs.reading import oldest_unread
 from actorkit.projection.running.handler_code import changed_handlers
 from actorkit.projection.running.health import journal_problem
@@ -67,7 +67,8 @@ class DeadLetter(msgspec.Struct, frozen=True):
 
 async def list_projections(engine: AsyncEngine) -> list[ProjectionRow]:
     """All versions of all projections, by name and version."""
-    waiting = sa.select(LETTER.c.name, LETTER.c.version, sa.func.count()).where(LETTER.c.state.in_(WAITING))
+    is_dead = LETTER.c.state.in_(WAITING), ~HAS_NOT_FAILED
+    waiting = sa.select(LETTER.c.name, LETTER.c.version, sa.func.count()).where(*is_dead)
     consumed = sa.select(CURSOR.c.name, CURSOR.c.version, sa.func.sum(CURSOR.c.position))
     async with engine.connect() as db:
         states = (await db.execute(sa.select(STATE).order_by(STATE.c.name, STATE.c.version))).all()

@@ -7,13 +7,15 @@ from contextlib import AsyncExitStack
 from random import Random
 
 import pytest
+from prometheus_client import REGISTRY
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, on
 from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.running import calls, sink
-from actorkit.queries.projections import dead_letters
+from actorkit.projection.tools import watching
+from actorkit.queries.projections import dead_letters, list_projections
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.broker import Broker
 from tests.support.waiting import PATIENCE_S, until
@@ -118,6 +120,50 @@ async def test_an_entity_that_others_have_overtaken_goes_on_after_each_restart(s
         await sinks.caught_up(mails, deadline_s=PATIENCE_S)
         assert mails.sent == {"slow": list(range(41)), "quick": [0]}
         assert await sinks.problem(mails) == ""
+
+
+async def test_an_overtaken_entity_counts_as_lag_and_is_no_problem(system, database, monkeypatch):
+    def gauge(name):
+        return REGISTRY.get_sample_value(f"actorkit_projection_{name}", {"projection": "handed_over"})
+
+    mails = Mails(taking(0.03, of="slow"))
+    await put(system, "slow", range(60))
+    await put(system, "quick", [0])
+    async with Projections(system, database, [mails]):
+        await until(lambda: mails.sent["quick"])
+    answered = asyncio.Event()
+    mails.wait = lambda *_: answered.wait()
+    async with Projections(system, database, [mails], settings=ProjectionSettings(letters_max=1)) as sinks:
+        assert await sinks.problem(mails, deadline_s=0) == ""
+        assert gauge("put_aside") == 0
+        assert [row.dead_letters for row in await list_projections(sinks.engine)] == [0]
+        await until(lambda: gauge("lag_seconds") > 0)
+        mails.wait = taking(0.03)
+        answered.set()
+        monkeypatch.setattr(watching, "_STALLED_S", 1.2)
+        await watching.wait_for(system.store, sinks.engine, "handed_over", 1, lambda *_: None)
+        assert mails.sent["slow"] == list(range(60))
+
+
+async def test_a_leaving_node_gives_its_sinks_their_time_beside_the_warm_up(journal, database, monkeypatch):
+    mails = Mails(taking(PATIENCE_S))
+    settings = ProjectionSettings(stop_timeout_s=0.1)
+    async with ActorSystem(journal, name="a", shards=1) as one, ActorSystem(journal, name="b") as other:
+        await asyncio.gather(one.served(), other.served())
+        await put(one, "slow", [0])
+        await until(lambda: [len(each.members) for each in (one, other)] == [2, 2])
+        owner = next(each for each in (one, other) if each.region.shards[0].belongs_here)
+        async with Projections(owner, database, [mails], settings=settings):
+            await until(lambda: mails.sent)
+            with capture_logs() as logs:
+
+                def is_warm(shard):
+                    return "projection.grace_over" in [each["event"] for each in logs]
+
+                monkeypatch.setattr(owner.region._warm_ups, "is_done", is_warm)
+                async with asyncio.timeout(PATIENCE_S / 2):
+                    await owner.leave()
+            assert not owner.region.served_shards
 
 
 async def test_a_call_that_fails_during_the_stop_is_not_skipped(system, database):

@@ -87,6 +87,8 @@ to be tried again at once; ``drop``, to be left out; ``dropped``; and ``dropped 
 anew. ``time`` is that of the last attempt. An id means one event, for ever: who says something about it means that."""
 WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
+HAS_NOT_FAILED: Final = LETTER.c.error.startswith("_Behind(", autoescape=True).label("has_not_failed")
+"""True for a letter that only marks where its entity goes on, after a hand-over or behind a resolved letter."""
 
 _SCHEMA_LOCK: Final = int.from_bytes(b"aktables")
 _PASSING: Final = ("08", "40", "53", "57", "58", "XX", "25006", "55006", "55P03")

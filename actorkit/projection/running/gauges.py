@@ -57,6 +57,8 @@ class Gauges:
         self._partial_since_s: float | None = None
         self.unattended_us: int | None = None
         """The time of the oldest record that waits in a shard which no process projects."""
+        self.postponed_us: int | None = None
+        """The time of the oldest event that a sink's cursor has passed before its delivery."""
         self.dead_letters = 0
         self.reason = ""
         self.has_changed_handlers = False
@@ -93,8 +95,9 @@ class Gauges:
         lag_s = self._measured_lag_s()
         if self._partial_since_s is not None:
             lag_s = max(lag_s, time.monotonic() - self._partial_since_s)
-        if self.unattended_us is not None:
-            lag_s = max(lag_s, time.time() - self.unattended_us / 1e6)
+        for oldest_us in (self.unattended_us, self.postponed_us):
+            if oldest_us is not None:
+                lag_s = max(lag_s, time.time() - oldest_us / 1e6)
         return lag_s
 
     def _measured_lag_s(self) -> float:

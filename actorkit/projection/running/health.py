@@ -156,6 +156,8 @@ class Health:
         self.is_active = False
         """True if it is neither paused nor stopped."""
         self.letters: list[Letter] = []
+        self.postponed: list[Letter] = []
+        """A sink's letters whose events have not failed. They count as lag, and are not among ``letters``."""
         self.cursors: dict[int, Cursor] = {}
         self.has_checked = asyncio.Event()
         self._lock = asyncio.Lock()
@@ -255,6 +257,9 @@ class Health:
             state = await self._progress.state(db)
             self.cursors = await self._progress.cursors(db)
             self.letters = await self._letters.read(db)
+            if self._output.telling is not None:
+                self.postponed = [each for each in self.letters if each.has_not_failed]
+                self.letters = [each for each in self.letters if not each.has_not_failed]
             shown = state
             if state is not None and not state.shown and self._output.tables:
                 shown = await self._progress.shown(db)

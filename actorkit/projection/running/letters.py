@@ -20,7 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit.journal.partitioned.groups import partial_reads, partition_count
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
-from actorkit.projection.database.kept import LETTER, WAITING, storable
+from actorkit.projection.database.kept import HAS_NOT_FAILED, LETTER, WAITING, storable
 from actorkit.projection.database.progress import Progress
 from actorkit.projection.database.skipping import Skipping
 from actorkit.projection.events import FailedEvent
@@ -42,6 +42,7 @@ class Letter(NamedTuple):
     sequence: int
     state: str
     time: datetime
+    has_not_failed: bool
 
 
 class Sorted(NamedTuple):
@@ -55,7 +56,7 @@ class Sorted(NamedTuple):
 
 
 class _Behind(Exception):
-    """The error of an event that has not failed itself, but waits for an earlier one."""
+    """The error of an event that has not failed itself, but waits for an earlier one. Its name is stored."""
 
 
 def postponed(record: Recorded) -> FailedEvent:
@@ -90,13 +91,9 @@ class DeadLetters:
 
     async def read(self, db: AsyncConnection, id: int | None = None) -> list[Letter]:
         """Returns the unresolved letters, least recently tried first."""
-        query = sa.select(*LETTER.c[Letter._fields]).where(self._is_waiting).order_by(LETTER.c.time)
-        rows = await db.execute(query if id is None else query.where(LETTER.c.id == id))
-        # SQLite returns times without their zone.
-        return [
-            Letter(row.id, row.shard, row.stream.decode(), row.sequence, row.state, row.time.replace(tzinfo=UTC))
-            for row in rows
-        ]
+        if id is None:
+            return await read_letters(db, self._is_waiting)
+        return await read_letters(db, self._is_waiting, LETTER.c.id == id)
 
     def is_untried(self, letter: Letter) -> bool:
         """True if an operator has asked for a retry or a drop, or if this process, perhaps a corrected release, has not
@@ -261,6 +258,31 @@ class DeadLetters:
         if db is not None:
             await self.note_skipped(db, records, foreign, sequences_of(failures))
         return failures, last
+
+
+async def read_letters(db: AsyncConnection, *conditions: sa.ColumnElement[bool]) -> list[Letter]:
+    columns = LETTER.c["id", "shard", "stream", "sequence", "state", "time"]
+    rows = await db.execute(sa.select(*columns, HAS_NOT_FAILED).where(*conditions).order_by(LETTER.c.time))
+    # SQLite returns times without their zone.
+    return [
+        Letter(row.id, row.shard, row.stream.decode(), row.sequence, row.state, row.time.replace(tzinfo=UTC), row[-1])
+        for row in rows
+    ]
+
+
+async def event_of(store: Store, letter: Letter) -> list[Recorded]:
+    """Returns the letter's event, or the next one if retention has removed it, or none."""
+    return [*await store.read_stream(letter.stream, after=letter.sequence - 1, limit=1)]
+
+
+async def is_any_to_come(store: Store, letters: Iterable[Letter], heads: Mapping[int, int]) -> bool:
+    """True if one of these letters is that of an event up to the heads which has not failed."""
+    for letter in letters:
+        if letter.has_not_failed:
+            found = await event_of(store, letter)
+            if found and found[0].position <= heads.get(letter.shard, 0):
+                return True
+    return False
 
 
 def sequences_of(failures: Mapping[str, FailedEvent]) -> dict[str, int]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
@@ -22,6 +23,7 @@ from typing import Final
 import structlog
 
 from actorkit._util.slices import TimeSlice
+from actorkit.errors import JournalError
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.database.progress import Progress
 from actorkit.projection.events import FailedEvent
@@ -31,7 +33,7 @@ from actorkit.projection.logs.reading import Page
 from actorkit.projection.outputs import Output, by_stream
 from actorkit.projection.running.calls import ROUND_S, Calls
 from actorkit.projection.running.deletions import forget_deleted
-from actorkit.projection.running.letters import Sorted, postponed
+from actorkit.projection.running.letters import Sorted, event_of, is_any_to_come, postponed
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.settings import ProjectionSettings
 
@@ -297,12 +299,15 @@ class SinkProjector(Projector):
         return {}
 
     async def _is_delivering(self, heads: Mapping[int, int]) -> bool:
-        for letter in self.health.letters:
-            if letter.state == "retry" and self.health.is_active:
-                found = await self._source.store.read_stream(letter.stream, after=letter.sequence - 1, limit=1)
-                if found and found[0].position <= heads.get(letter.shard, 0):
-                    return True
-        return False
+        return self.health.is_active and await is_any_to_come(self._source.store, self.health.postponed, heads)
+
+    async def _measure_lag(self) -> None:
+        shards = set(self._shards())
+        letters = [each for each in self.health.postponed if each.shard in shards][: self._settings.tell_at_once]
+        with suppress(JournalError):  # The other tasks log the error.
+            times_us = [event.time_us for each in letters for event in await event_of(self._source.store, each)]
+            self.health.gauges.postponed_us = min(times_us, default=None)
+        await super()._measure_lag()
 
 
 def _until(page: Page, position: int) -> Page:

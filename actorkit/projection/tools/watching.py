@@ -16,7 +16,7 @@ from actorkit.projection.database.kept import LETTER, STATE, WAITING
 from actorkit.projection.database.progress import Progress, covers
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.running.health import ProjectionStopped, is_temporary, journal_problem, stored_problem
-from actorkit.projection.running.letters import letters_text
+from actorkit.projection.running.letters import is_any_to_come, letters_text, read_letters
 
 _POLL_S: Final = 0.25
 _STALLED_S: Final = 30.0
@@ -30,13 +30,13 @@ async def wait_for(
 ) -> None:
     """Returns once a version has consumed all that is stored now, and is shown. Raises ``ProjectionStopped``."""
     progress, goal = Progress(engine, name, version, nullcontext()), await heads_of(store)
-    letters = sa.select(LETTER.c.state).where(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
     shown = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
-    last, since_s = -1, time.monotonic()
+    last: object = None
+    since_s = time.monotonic()
     while True:
         async with engine.connect() as db:
             state, cursors = await progress.state(db), await progress.cursors(db)
-            waiting = (await db.scalars(letters)).all()
+            letters = await read_letters(db, progress.mine(LETTER), LETTER.c.state.in_(WAITING))
             is_shown = (await db.scalar(shown) or 0) >= version
         if state is None:
             raise ProjectionStopped(f"{name} {version} was dropped.")
@@ -45,12 +45,16 @@ async def wait_for(
             raise ProjectionStopped(f"{name} {version} is stopped: {problem.text}.")
         done = _count(positions, goal)
         report("records", done, sum(goal.values()))
-        if done != last:
-            last, since_s = done, time.monotonic()
+        waiting = [each.state for each in letters if not each.has_not_failed]
+        # An entity that catches up behind the cursor gets a new letter for each step.
+        reached = done, {each.id for each in letters if each.has_not_failed}
+        if reached != last:
+            last, since_s = reached, time.monotonic()
         needs_operator = state.problem and not is_temporary(state.problem)
         is_stalled = time.monotonic() > since_s + (_PROBLEM_S if needs_operator else _STALLED_S)
         # A letter in another state is about to be retried or dropped.
         is_done = covers(positions, goal) and all(each == "parked" for each in waiting) and (is_shown or bool(waiting))
+        is_done = is_done and not await is_any_to_come(store, letters, goal)
         if is_done or is_stalled or state.state == "paused":
             break
         await asyncio.sleep(_POLL_S)
