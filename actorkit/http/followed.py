@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import DeclarationError
-from actorkit.http.failures import problem_of
+from actorkit.http.failures import encode_problem, problem_of
 from actorkit.http.inputs import Arguments, Parameter, read_query
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import REF, Schema, Schemas, encode
@@ -88,7 +88,7 @@ class FollowRoute(Route):
             if not has_begun and not may_pass(error):
                 raise
             problem = problem_of(error, self.where, {}, wrote=False, keyed=False)
-            yield b"event: problem\n" + data_field(problem.json())
+            yield b"event: problem\n" + data_field(encode_problem(problem, self.where))
 
 
 def _json_types(schema: Schema, schemas: Schemas) -> set[str]:

@@ -54,7 +54,7 @@ class FeedValue(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="fee
 
 
 class FeedBroken(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="feed-broken"):
-    """The owner has dropped all of the feed's followers on the node."""
+    """All of the feed's followers on the node must join again."""
 
     feed: int
 
@@ -92,6 +92,8 @@ class _Audience:
 
     seats: dict[int, _Group] = field(default_factory=dict[int, _Group])
     sent: int = 0
+    is_broken: bool = False
+    """True from a value that had no room until the next join. Its followers have not left, so they keep their seats."""
 
 
 class Feeds:
@@ -151,7 +153,9 @@ class Feed:
         group.seats[address, seat] = None
         audience = self._audiences.setdefault(address, _Audience())
         audience.seats[seat] = group
-        if not post(self._remoting, address, FeedJoined(self._number, seat, audience.sent, first), _FILL_FIRST):
+        if post(self._remoting, address, FeedJoined(self._number, seat, audience.sent, first), _FILL_FIRST):
+            audience.is_broken = False
+        else:
             self.remove(address, seat)
 
     def _keys(self, arguments: Mapping[str, Any]) -> list[tuple[str, object]]:
@@ -174,9 +178,12 @@ class Feed:
 
     def _send(self, address: str, value: bytes, seats: tuple[int, ...] | None) -> None:
         audience = self._audiences[address]
+        if audience.is_broken:
+            return
         audience.sent += 1
         if not post(self._remoting, address, FeedValue(self._number, audience.sent, value, seats), _FILL):
-            self.remove_node(address)
+            audience.is_broken = True
+            # If this is not sent either, the connection has ended, and its event removes the seats.
             post(self._remoting, address, FeedBroken(self._number))
 
     def remove_node(self, address: str) -> None:

@@ -71,7 +71,9 @@ class _Seat:
         self.wake()
 
     def discard(self) -> None:
-        self.values.clear()
+        # An unread first value stays. A burst behind each join would otherwise leave the follower with nothing at all.
+        while self.values and not self.values[-1].is_first:
+            self.values.pop()
         self.is_broken = True
 
     def wake(self) -> None:

@@ -1,12 +1,13 @@
 """The stream of a sharded actor's query."""
 
 import enum
+import math
 from typing import Annotated
 
 import msgspec
 import pytest
 
-from actorkit import Rejected, ShardedActor, command, current_context, query
+from actorkit import Rejected, Sealed, ShardedActor, command, current_context, query
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, ApiSettings
 from tests.http.servers import client_of, next_page, on_both, problem, stream
@@ -45,6 +46,12 @@ class Match(ShardedActor):
     @query
     def deliveries(self, to: Address, note: str | None = None) -> Address:
         return to
+
+    @query
+    def replay(self) -> int:
+        if "the rights" in gone:
+            raise Rejected("It is gone.", by=msgspec.to_builtins(Sealed(b"ciphertext")), hours=math.inf)
+        return 0
 
     @command
     def goal(self, text: str) -> None:
@@ -108,6 +115,18 @@ async def test_an_outage_ends_the_stream_without_a_status_that_would_end_an_even
     assert response.status_code == 200
     assert "event: problem" in response.text
     assert "/problems/unavailable" in response.text
+
+
+async def test_a_later_rejection_has_the_details_of_a_first_one_and_hides_sealed_values(serve, system):
+    gone.clear()
+    http = await serve(**LISTED | {"events": {Match: [Match.replay]}})
+    async with stream(http, "/match/m/replay") as (_, lines):
+        await next_page(lines)
+        gone.append("the rights")
+        await system.get(Match, "m").restart()
+        later = await next_page(lines)
+    assert "__sealed__" not in str(later)
+    assert later == (await http.get("/match/m/replay")).json()
 
 
 async def test_openapi_lists_the_stream_and_only_queries_can_be_listed(system):

@@ -141,6 +141,22 @@ async def test_a_slow_reader_gets_a_new_first_value_and_affects_nobody(system):
     assert departures == []
 
 
+async def test_a_burst_behind_each_join_does_not_discard_its_first_value(system):
+    class Archive(ShardedActor):
+        @query
+        def watch(self) -> str:
+            self.send_backlog.begin()
+            return "first"
+
+        @command
+        def send_backlog(self) -> None:
+            for _ in range(4):
+                self.watch.publish("x" * 500_000)
+
+    async with asyncio.timeout(5), aclosing(system.get(Archive, "a").watch.follow()) as updates:
+        assert await anext(updates) == Update("first", is_first=True)
+
+
 async def test_mutable_values_and_arguments_are_copied(system):
     stage = system.get(Stage, "s")
     tags = ["a"]

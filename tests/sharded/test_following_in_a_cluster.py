@@ -76,7 +76,15 @@ async def test_a_burst_that_fills_the_send_buffer_gives_a_new_first_value(start)
     await cluster.get(Stage, id).flood(500, 1)
     await until(lambda: len(ann.firsts) == 2)
     assert ann.updates[-1].value.number == 500
+    await cluster.get(Stage, id).say("after the burst")
+    await until(lambda: ann.texts[-1] == "after the burst")
     ann.check_rule()
+    assert len(ann.firsts) == 2
+    assert departures == []
+
+    await cluster.get(Stage, id).flood(500, 1)
+    await cluster.on("node-1", lambda _: ann.task.cancel())
+    await until(lambda: departures == ["ann"])
 
 
 async def test_a_message_that_vanishes_on_an_open_connection_gives_a_new_first_value(start, monkeypatch):
