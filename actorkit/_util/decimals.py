@@ -11,7 +11,16 @@ import weakref
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from decimal import Context, DefaultContext, getcontext, setcontext
+from decimal import (
+    ROUND_HALF_EVEN,
+    Context,
+    DefaultContext,
+    DivisionByZero,
+    InvalidOperation,
+    Overflow,
+    getcontext,
+    setcontext,
+)
 from operator import attrgetter
 from typing import Any, Final, TypeVar
 
@@ -21,10 +30,20 @@ R = TypeVar("R")
 
 _log = LazyLogger("actorkit.node")
 _arithmetic = attrgetter("prec", "rounding", "Emin", "Emax", "traps")
+_UNCHANGED: Final = Context(
+    28, ROUND_HALF_EVEN, Emin=-999_999, Emax=999_999, traps=[DivisionByZero, InvalidOperation, Overflow]
+)
 _HINT: Final = (
     "Entities use the decimal context of the first node's start, or of their Client's creation. To change it, set it "
     "on import, before either."
 )
+
+
+def inherit(creators: Context) -> None:
+    """Give a new thread its creator's context, unless the program has changed only ``DefaultContext``."""
+    unchanged = _arithmetic(_UNCHANGED)
+    if _arithmetic(creators) != unchanged or _arithmetic(DefaultContext) == unchanged:
+        setcontext(creators)
 
 
 class _NodeDecimals(threading.local):

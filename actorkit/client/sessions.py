@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
+from actorkit._util import decimals
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.node import ActorSystem
@@ -48,7 +49,7 @@ class Session(threading.Thread):
         self.ended = threading.Event()
 
     def run(self) -> None:
-        decimal.setcontext(self.sessions.decimal_context)
+        decimals.inherit(self.sessions.decimal_context)
         try:
             with asyncio.Runner(loop_factory=_new_loop) as runner:
                 runner.run(self._serve())
