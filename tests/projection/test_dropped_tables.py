@@ -1,11 +1,14 @@
 """A table is never complete and wrong: not after it was dropped, and not in silence for a subclass of an event."""
 
+from datetime import timedelta
+
 import pytest
 import sqlalchemy as sa
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.projection import Projection, Projections, Table, key, on
+from actorkit.projection.database import admin, kept
 
 pytestmark = pytest.mark.thorough
 
@@ -51,6 +54,31 @@ class Books(Projection):
             await db.execute(sa.insert(table).values(units=event.units))
 
 
+class Paid(Event):
+    units: int
+
+
+class Payments(State):
+    @applies(Paid)
+    def paid(self, event: Paid) -> None: ...
+
+
+class Basket(PersistentActor[Payments, Paid], name="dropped-basket", keep_deleted=timedelta(days=30)):
+    @command
+    def pay(self, units: int) -> None:
+        self.emit(Paid(units))
+
+
+class Ledger(Projection):
+    entries = sa.Table("entries", sa.MetaData(), sa.Column("units", sa.Integer))
+    drafts = sa.Table("drafts", sa.MetaData(), sa.Column("units", sa.Integer))
+
+    @on(Paid)
+    async def paid(self, event: Paid, cause, db) -> None:
+        for table in (self.entries, self.drafts):
+            await db.execute(sa.insert(table).values(units=event.units))
+
+
 async def sell(system, url, projection, units, *views, then=""):
     """Start the projection, sell, and return the sum in each view."""
     async with Projections(system, url, [projection]) as tables:
@@ -91,6 +119,30 @@ async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
     async with ActorSystem("memory://", shards=2) as system:
         await sell(system, url, books, 40, then="DROP TABLE debit_1")
         assert await sell(system, url, books, 2, "credit", "debit") == [42, 42]
+
+
+@pytest.mark.parametrize("dropped", [["drafts"], ["drafts", "entries"]])
+async def test_only_an_operator_empties_a_table_whose_events_retention_may_have_removed(url, dropped):
+    ledger = Ledger()
+    async with ActorSystem("memory://", shards=2) as system:
+        await system.get(Basket, "b").pay(40)
+        async with Projections(system, url, [ledger]) as tables:
+            await tables.caught_up(ledger, deadline_s=60)
+            async with tables.engine.begin() as db:
+                for name in dropped:
+                    await db.execute(sa.text(f"DROP VIEW {name}"))
+                    await db.execute(sa.text(f"DROP TABLE {name}_1"))
+        async with Projections(system, url, [ledger]) as tables:
+            if "entries" not in dropped:
+                assert "actorkit projection rebuild ledger" in await tables.problem(ledger)
+                async with kept.exclusive(tables.engine) as db:
+                    assert await db.scalar(sa.text("SELECT sum(units) FROM entries")) == 40
+                    assert await db.scalar(sa.select(kept.STATE.c.state)) != "complete"
+                    await db.run_sync(admin.rebuild, "ledger", 1)
+            await tables.caught_up(ledger, deadline_s=60)
+            async with tables.engine.connect() as db:
+                for name in ("entries", "drafts"):
+                    assert await db.scalar(sa.text(f"SELECT sum(units) FROM {name}")) == 40
 
 
 @pytest.mark.parametrize(("projection", "warnings"), [(Books(), 1), (Totals, 0)])

@@ -16,7 +16,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection.database import postgres_names
-from actorkit.projection.database.admin import rebuild
+from actorkit.projection.database.admin import locked, rebuild
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.kept import (
     CODE,
@@ -130,7 +130,7 @@ async def _create_missing(store: Store, progress: Progress, output: Output) -> N
         if plan.is_new and skips_history:
             await progress.add(db, heads)
         await db.run_sync(_carry_out, plan, progress, output)
-    if plan.rebuilds:
+    if plan.rebuilds and not _rebuild_may_lose_rows(plan, output):
         why = "a table of it was dropped, so all its tables are filled again from the first event"
         _log.warning("projection.rebuilds", projection=output.name, version=output.version, why=why)
 
@@ -199,7 +199,9 @@ def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress, output: Outpu
         db.execute(sa.insert(STATE), plan.state)
     elif plan.state:
         db.execute(sa.update(STATE).where(progress.mine(STATE)).values(plan.state))
-    if plan.rebuilds:
+    if plan.rebuilds and _rebuild_may_lose_rows(plan, output):
+        _stop_until_rebuilt(db, progress)
+    elif plan.rebuilds:
         rebuild(db, progress.name, progress.version)
     if plan.shows:
         show(db, progress.name, progress.version)
@@ -210,6 +212,22 @@ def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress, output: Outpu
         except SwitchFailed as error:
             # The table keeps working as it did. The next start tries again.
             _log.error("projection.not_converted", projection=progress.name, why=str(error))
+
+
+def _rebuild_may_lose_rows(plan: _Plan, output: Output) -> bool:
+    """True if a remaining table may have the only trace of events that retention has removed."""
+    has_retention = any(type.cls.__keep__ is not None for type in output.sources.types.values())
+    return has_retention and len(plan.tables) < len(output.tables)
+
+
+def _stop_until_rebuilt(db: sa.Connection, progress: Progress) -> None:
+    followed = Followed.parse(locked(db, progress.name, progress.version).journal)
+    problem = (
+        "a table of it was dropped, and a rebuild would empty its other tables, whose events keep_deleted may have "
+        f"removed. Save their rows, then run `actorkit projection rebuild {progress.name} --version {progress.version}`"
+    )
+    stopped = {"state": "filling", "journal": str(followed._replace(stopped="dropped")), "problem": problem}
+    db.execute(sa.update(STATE).where(progress.mine(STATE)).values(stopped))
 
 
 def _check_kind(output: Output, row: sa.Row[Any]) -> None:
