@@ -80,8 +80,7 @@ def _pairs(ours: Result, theirs: Result) -> list[Pair]:
 
 
 def ratio(pair: Pair) -> float:
-    """Divides the rates as ``number`` prints them, so that a reader gets the same result."""
-    dividend, divisor = (float(number(rate).replace(",", "")) for rate in pair)
+    dividend, divisor = pair
     return dividend / divisor
 
 

@@ -12,9 +12,9 @@ import pytest
 from bench.compare.__main__ import RESULTS
 from bench.compare.job_systems import SHARED
 from bench.compare.jobs import QUICK, Measurement, Plan
-from bench.compare.page import write_page
 from bench.compare.processes import RunningProgram
 from bench.compare.programs.job_queue import PIPE
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -86,19 +86,24 @@ def test_the_page_divides_both_rates_of_actorkit_by_each_peers(tmp_path):
         "backlog": {"before_mb": 60, "filled_mb": 180, "loaded_mb": 210, "rounds": rounds(700)},
     }
 
-    text = write_page({"jobs": jobs}, tmp_path).read_text()
+    first, text = rendered({"jobs": jobs}, tmp_path)
 
-    assert "| procrastinate | jobs (actorkit, a process per slot) | 300 ÷ 600 = **0.50** |" in text
-    divisions = "300 ÷ 300 = **1.00** (1.00 to 2.00) | 900 ÷ 300 = **3.00** (3.00 to 4.00)"
-    assert f"| DBOS queues | 300 (300 to 300) | 300 + 200 + 100 | {divisions} |" in text
+    assert "| procrastinate | **0.50** | 1.50 |" in first
+    assert "| DBOS queues | 1.00 | 3.00 |" in first
+    assert "under some load:** procrastinate.\n" in first
+    assert "measurement of jobs began." in first
+    assert "An earlier start of a job" not in first
+    assert "| DBOS queues | 300 (300 to 300) | 300 + 200 + 100 | 1.00 to 2.00 | 3.00 to 4.00 |" in text
     assert "| DBOS queues | 5.00 | 9.00 | 1 + 20 + 3 |" in text
     assert "| 99,000 jobs | 700 | 300 + 200 + 100 |  |" in text
-    assert "not in alternating rounds" in text
+    assert "did not alternate" in text
     jobs["backlog"]["rounds_without"] = rounds(1000)
-    alternating = write_page({"jobs": jobs}, tmp_path).read_text()
-    assert "| 99,000 jobs | 700 | 300 + 200 + 100 | 700 ÷ 1,000 = **0.70** |" in alternating
+    _, alternating = rendered({"jobs": jobs}, tmp_path)
+    assert "| 99,000 jobs | 700 | 300 + 200 + 100 | 0.70 |" in alternating
     jobs["backlog"]["drains"] = rounds(1200)
-    drained = write_page({"jobs": jobs}, tmp_path).read_text()
-    assert "| draining, no new jobs | 1,200 | 300 + 200 + 100 | 1,200 ÷ 1,000 = **1.20** |" in drained
-    assert all(figure in text for figure in ("by 120 MB", "by 150 MB", "4.00 (3.00 to 6.00) s", "began: jobs."))
-    assert "**The comparison of job queues** has not been measured." in write_page({}, tmp_path).read_text()
+    _, drained = rendered({"jobs": jobs}, tmp_path)
+    assert "| draining, no new jobs | 1,200 | 300 + 200 + 100 | 1.20 |" in drained
+    assert all(figure in text for figure in ("by 120 MB", "by 150 MB", "4.00 (3.00 to 6.00) s"))
+    jobs["systems"]["dbos"]["latency"] = latency | {"p50_ms": 4}
+    assert "- **An earlier start of a job:** DBOS queues." in rendered({"jobs": jobs}, tmp_path)[0]
+    assert "**jobs** has not been measured." in rendered({}, tmp_path)[0]

@@ -1,19 +1,25 @@
-"""The comparison's page is rendered from its results."""
+"""The comparison's pages are rendered from its results."""
 
+import itertools
 import json
 import re
+from statistics import median
 
 import pytest
 
 from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
-from bench.compare.figures import has_lower_latency
-from bench.compare.page import METHOD_PAGE, PAGE, PLANNING_PAGE, README, REPORT_PAGE, write_page
+from bench.compare.figures import has_lower_latency, number
+from bench.compare.page import DETAILS_PAGE, METHOD_PAGE, PAGE, PLANNING_PAGE, README, REPORT_PAGE, write_page
 from bench.compare.page.readme import BEGIN, END, with_figures
+from bench.compare.page.service import cases
+from bench.compare.page.standby import standby_cases
+from bench.compare.peers import PEERS
+from bench.compare.service.sides import SIDES
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
-DIVISION = re.compile(r"([\d,.]+) ÷ ([\d,.]+) = \*\*([\d.]+)\*\*")
 LIGHT_PLAN = {"light_rounds": 3, "light_round_s": 2.5}
 
 
@@ -27,22 +33,59 @@ def light(p50_ms, p99_ms, slowest_ms=20):
 @pytest.mark.cpu_max_s(15)
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     write_page(json.loads(RESULTS.read_text()), tmp_path)
-    for page in (PAGE, METHOD_PAGE, PLANNING_PAGE, README, REPORT_PAGE):
+    for page in (PAGE, DETAILS_PAGE, METHOD_PAGE, PLANNING_PAGE, README, REPORT_PAGE):
         assert (tmp_path / page).read_text() == (ROOT / page).read_text(), "run: make compare COMPARE_ARGS=--render"
     drawn = {file.name for file in (tmp_path / "docs/images").iterdir()}
     assert drawn <= {file.name for file in (ROOT / "docs/images").iterdir()}
 
 
-def test_the_two_rates_of_each_published_ratio_divide_to_it():
-    text = (ROOT / PAGE).read_text()
-    divisions = DIVISION.findall(text)
-    assert divisions
-    for ours, theirs, printed in divisions:
-        quotient = float(ours.replace(",", "")) / float(theirs.replace(",", ""))
-        decimals = len(printed.partition(".")[2])
-        assert f"{quotient:.{decimals}f}" == printed
-    summary = text.partition("## Summary")[2].partition("\n## ")[0]
-    assert re.findall(r"\| [\d.]+ \|", summary) == [], "a ratio without its rates"
+def mark_actorkit_rates(results):
+    """Gives actorkit a rate in each round that no other figure has.
+
+    Returns the rates of the rounds that the pages publish for a load, and of those that ran the same load again.
+    """
+    unique = itertools.count(500_000, 10)
+
+    def mark(rounds):
+        rates = [next(unique) for _ in rounds]
+        for index, rate in enumerate(rates):
+            if isinstance(rounds[index], dict):
+                rounds[index]["per_second"] = rate
+            else:
+                rounds[index] = rate
+        return rates
+
+    published = []
+    again = []
+    for peer in PEERS:
+        for sides in results[peer.name]["peak"].values():
+            if peer.is_ours:
+                published += map(mark, sides.values())
+            else:
+                again += (mark(rounds) for side, rounds in sides.items() if side != "own")
+    for _, case in (*cases(results["service"]), *standby_cases(results["standby"]).items()):
+        published += (mark(own["rounds"]) for side, own in case["sides"].items() if SIDES[side].rivals)
+    for _, case in cases(results["scale"]):
+        again += (mark(own["rounds"]) for own in case["sides"].values())
+    for sides in results["large"]["peak"].values():
+        published.append(mark(sides["large"]))
+        again.append(mark(sides["empty"]))
+    published += (mark(results["jobs"]["systems"][name]["rounds"]) for name in ("isolated", "shared"))
+    again.append(mark(results["jobs"]["backlog"]["rounds_without"]))
+    return published, again
+
+
+@pytest.mark.slow
+@pytest.mark.cpu_max_s(15)
+def test_the_rate_of_actorkit_under_a_load_stands_only_once(tmp_path):
+    results = json.loads(RESULTS.read_text())
+    published, again = mark_actorkit_rates(results)
+
+    text = "".join(rendered(results, tmp_path))
+
+    assert {text.count(number(median(rates))) for rates in published} == {1}
+    assert again
+    assert [rate for rates in again for rate in rates if number(rate) in text] == []
 
 
 def test_the_readme_has_one_table_of_figures_whose_rates_are_all_on_the_page():
@@ -53,7 +96,7 @@ def test_the_readme_has_one_table_of_figures_whose_rates_are_all_on_the_page():
     rates = re.findall(r"\| ([\d,]+)(?= \|)", generated)
     assert rates
     page = (ROOT / PAGE).read_text()
-    assert [rate for rate in rates if f"| {rate} (" not in page] == []
+    assert [rate for rate in rates if f"| {rate} " not in page] == []
 
 
 def test_new_figures_replace_only_the_text_between_the_markers_of_the_readme():
@@ -67,16 +110,17 @@ def test_new_figures_replace_only_the_text_between_the_markers_of_the_readme():
 
 
 @pytest.mark.heavy
-def test_a_ratio_shows_the_rates_of_its_own_round(tmp_path):
+def test_a_ratio_divides_the_rates_of_one_round(tmp_path):
     stored = json.loads(RESULTS.read_text())
     ours = {"peak": {"many": {"own": [111, 111, 111]}}}
     casty = {"peak": {"many": {"own": [100, 200, 400], "baseline": [300, 900, 200]}}}
     stored["actorkit"].pop("compiled", None)
 
-    text = write_page({"actorkit": stored["actorkit"] | ours, "casty": stored["casty"] | casty}, tmp_path).read_text()
+    first, details = rendered({"actorkit": stored["actorkit"] | ours, "casty": stored["casty"] | casty}, tmp_path)
 
-    assert "| casty | commands | 300 ÷ 100 = **3.00** |" in text
-    assert "| casty | 200 (100 to 400) | 300 ÷ 100 = **3.00** (0.50 to 4.50) |" in text
+    assert "| casty | 3.00 (mixed) |" in first
+    assert "| casty | 200 (100 to 400) | 0.50 to 4.50 |" in details
+    assert "actorkit ran at 2.70 times the rate in its row" in details
 
 
 @pytest.mark.heavy
@@ -95,19 +139,61 @@ def test_the_page_reports_a_faster_peer_failures_and_missing_peers(tmp_path):
     results["casty"]["outages"][0]["resumed_s"] = None
     results["pekko"] = {"problem": "could not be installed: no Maven"}
 
-    text = write_page(results, tmp_path).read_text()
+    first, details = rendered(results, tmp_path)
 
-    assert "| casty | 4,000 (2,000 to 8,000) | 4,000 ÷ 8,000 = **0.50** (0.25 to 0.50) |" in text
-    assert "| casty | 10.0 | 70.0 ÷ 10.0 = **7.00** | 30.0 + 12.0 |" in text.replace("|  |", "|")
-    assert (
-        "| casty | commands | 4,000 ÷ 8,000 = **0.50** | 70.0 ÷ 10.0 = **7.00** |  | 10.0 ÷ 20.0 = **0.50** |" in text
-    )
-    assert "| 4,321 |" in text
-    assert "| casty | higher peak throughput, higher throughput on one entity with keys |" in text
-    assert " / failed |" in text
-    assert "| casty | did not resume |" in text
-    assert "**Pekko** could not be installed: no Maven." in text
-    assert "**DBOS** has not been measured." in text
+    assert "| casty | **0.50** |  | 7.00 | **0.50** |" in first
+    assert "under some load:** casty." in first
+    assert "| casty | commands | did not resume |" in first
+    assert "**Pekko** could not be installed: no Maven." in first
+    assert "**DBOS** has not been measured." in first
+    assert "| casty | 4,000 (2,000 to 8,000) | 0.25 to 0.50 |" in details
+    assert "| casty | 10.0 | 30.0 + 12.0 |" in re.sub(r"\|(  \|)+", "|", details)
+    assert "| 4,321 |" in details
+    assert "| casty | higher peak throughput, higher throughput on one entity with keys |" in details
+    assert " / failed |" in details
+    assert "| casty | did not resume |" in details
+
+
+def test_the_origin_stands_once_with_only_what_differs_in_the_exceptions(tmp_path):
+    stored = json.loads(RESULTS.read_text())
+    machine = stored["service"]["machine"] | {"release": "0.1.0", "date": "2020-01-02", "commit": "abc123"}
+    postgres = stored["service"]["postgres"] | {"shared_buffers": "16MB"}
+    parts = "service", "standby", "large", "transfers", "jobs"
+    results = {name: stored[name] | {"machine": machine, "postgres": postgres} for name in parts}
+
+    first, details = rendered(results, tmp_path)
+
+    assert (first + details).count("abc123") == 1
+    assert "exceptions" not in first
+    assert "+dev" not in first
+    assert "different machines" not in first
+
+    results["service"]["machine"] = machine | {"release": "0.2.0+dev", "commit": "def456"}
+    results["jobs"]["postgres"] = postgres | {"shared_buffers": "3GB"}
+
+    first, details = rendered(results, tmp_path)
+
+    assert "were measured on 2020-01-02, with actorkit 0.1.0 at commit abc123," in first
+    assert "- For the capacity service: with actorkit 0.2.0+dev at commit def456.\n" in first
+    assert "- For jobs: with 3GB of database buffers.\n" in first
+    assert "`+dev` marks" in first
+    assert (first + details).count("2020-01-02") == 1
+
+
+@pytest.mark.heavy
+def test_a_recovery_on_another_machine_names_its_processor(tmp_path):
+    stored = json.loads(RESULTS.read_text())
+    results = {
+        name: stored[name] | {"machine": stored[name]["machine"] | {"processor": processor}}
+        for name, processor in (("actorkit", "Hare"), ("casty", "Tortoise"))
+    }
+
+    first, details = rendered(results, tmp_path)
+
+    assert re.search(r"\| actorkit \| commands \| [\d.]+ \| Hare \|", first)
+    assert re.search(r"\| casty \| commands \| [\d.]+ \| Tortoise \|", first)
+    assert "different machines" in first
+    assert "different machines" in details
 
 
 def test_the_page_divides_the_rate_on_the_large_journal_by_that_on_the_empty_one(tmp_path):
@@ -118,9 +204,9 @@ def test_the_page_divides_the_rate_on_the_large_journal_by_that_on_the_empty_one
         "cpu_us": {"spread": {"empty": [100, 200], "large": [300, 400]}},
         "checkpoints": {"spread": 2},
     }
-    text = write_page({"large": large}, tmp_path).read_text()
+    _, text = rendered({"large": large}, tmp_path)
     assert "50,000 events of 5,000 entities" in text
-    assert "| all entities | 400 | 300 | 300 ÷ 400 = **0.75** | 100 + 200 | 300 + 400 | 2 |" in text
+    assert "| all entities | 300 | 0.75 | 100 + 200 | 300 + 400 | 2 |" in text
 
 
 @pytest.mark.heavy
@@ -134,11 +220,11 @@ def test_the_page_shows_the_compiled_form_beside_the_pure_one(tmp_path):
         "plan": stored["actorkit"]["plan"] | LIGHT_PLAN,
     }
     pekko = {"peak": {"many": {"own": [800], "baseline": [400], "compiled": [600]}}}
-    text = write_page({"actorkit": stored["actorkit"] | ours, "pekko": stored["pekko"] | pekko}, tmp_path).read_text()
-    assert "| actorkit | 400 |  | 600 ÷ 400 = **1.50** | 300 + 100 |" in text
+    first, text = rendered({"actorkit": stored["actorkit"] | ours, "pekko": stored["pekko"] | pekko}, tmp_path)
+    assert "| Pekko | **0.50** |" in first
+    assert "| actorkit | 400 |  | 1.50 | 300 + 100 |" in text
     assert "| actorkit, compiled | 600 |  |  | 200 + 100 |" in text
-    assert "| Pekko | 800 | 400 ÷ 800 = **0.50** | 600 ÷ 800 = **0.75** |" in text
-    assert "| Pekko | commands (actorkit compiled) | 600 ÷ 800 = **0.75** |" in text
+    assert "| Pekko | 800 |  | 0.75 |" in text
     assert "| actorkit, compiled | 1.00 |  | 3.00 |  |" in text
     assert text.count("| 98,765 |") == 1
 
@@ -151,11 +237,20 @@ def with_light_rounds(own, baseline):
 @pytest.mark.heavy
 def test_the_page_gives_the_range_of_the_latencies_and_claims_only_what_every_round_shows(tmp_path):
     pekko = with_light_rounds([light(1, 4), light(1.5, 5), light(1, 9)], [light(2, 11), light(2, 12), light(3, 3)])
-    text = write_page({"pekko": pekko}, tmp_path).read_text()
-    medians, tails = "1.00 (1.00 to 1.50) | 2.00 (2.00 to 3.00)", "5.00 (4.00 to 9.00) | 11.0 (3.00 to 12.0)"
+    first, text = rendered({"pekko": pekko}, tmp_path)
+    assert "- **Lower latency at light load:** Pekko." in first
+    medians = "1.00 (1.00 to 1.50) | 2.00 (1.33 to 3.00)"
+    tails = "5.00 (4.00 to 9.00) | 2.40 (0.33 to 2.75)"
     assert f"| Pekko | {medians} | {tails} | 20.0 | 3 of 2.5 s |" in text
     assert "lower median latency" in text
     assert "lower tail latency" not in text
+
+
+@pytest.mark.heavy
+def test_a_latency_that_fell_on_a_failure_has_no_ratio(tmp_path):
+    pekko = with_light_rounds([light(None, 4), light(1, 4)], [light(2, None), light(2, 8)])
+    _, text = rendered({"pekko": pekko}, tmp_path)
+    assert "| Pekko | failed in 1 of 2 |  | 4.00 (4.00 to 4.00) | actorkit failed in 1 of 2 |" in text
 
 
 @pytest.mark.parametrize(
@@ -178,13 +273,11 @@ def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency
     older["peak"] = {"many": {"own": [10], "baseline": [20]}}
     pekko["peak"] = pekko["peak"] | {shape: {"own": [40], "baseline": [20]} for shape in ("callers_1", "callers_64")}
 
-    text = write_page({"pekko": pekko, "casty": older}, tmp_path).read_text()
+    first, text = rendered({"pekko": pekko, "casty": older}, tmp_path)
 
-    assert "| casty | commands | 20.0 ÷ 10.0 = **2.00** |  |  |  | 0.1.0, 2020-01-02, abc123 |" in text
+    assert "| casty | 2.00 |  |  |  |  |  |" in first
     assert "| casty | 0.01 |  | 0.02 |  | 20.0 | one run of 30 s, alone |" in text
     assert "| casty | nothing (latency was not measured in rounds) |" in text
-    assert (
-        "Measured on 2020-01-02 with actorkit 0.1.0 at commit abc123 (PostgreSQL with 16MB of buffers): casty." in text
-    )
-    assert "| Pekko | 20.0 ÷ 40.0 = **0.50** | 20.0 ÷ 40.0 = **0.50** |" in text
+    assert "- For casty: on 2020-01-02, with actorkit 0.1.0 at commit abc123, with 16MB of database buffers." in first
+    assert " | **0.50** | **0.50** |\n" in first
     assert "higher throughput for 64 callers, higher throughput for one caller" in text

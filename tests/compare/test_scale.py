@@ -9,10 +9,11 @@ from tempfile import gettempdir
 import pytest
 
 from bench.compare.__main__ import RESULTS
-from bench.compare.page import PLANNING_PAGE, write_page
+from bench.compare.page import PLANNING_PAGE
 from bench.compare.processes import SHARED_BUFFERS, scratch
 from bench.compare.service.deployments import Nodes
 from bench.compare.service.measuring import PUBLISHED, QUICK, measure_plan
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -34,20 +35,24 @@ def test_the_estimates_divide_the_nodes_by_their_cpu_time(tmp_path):
         "postgres": {"server_version": "18.6", "shared_buffers": "3GB"},
     }
 
-    text = write_page({"scale": scale}, tmp_path).read_text()
+    first, details = rendered({"scale": scale}, tmp_path)
 
-    assert "| actorkit, three nodes | 192 | 900 (900 to 900) | 750 (600 to 1,200) | 200 (200 to 200) | 3 |" in text
-    assert "PostgreSQL 18.6 with 3GB of buffers" in text
+    assert "| three nodes | 1.00 | 1.50 | 2.00 | 2.00 |" in first
+    assert "| six nodes, with the owner hint | 1.00 | 2.00 | 3.00 | 3.00 |" in first
+    assert "PostgreSQL 18.6, with 3GB of database buffers" in first
+    assert "| three nodes | 192 | 1.00 to 1.00 | 1.50 to 2.00 | 2.00 to 2.00 | 1.50 to 2.00 | 3 |" in details
     planning = (tmp_path / PLANNING_PAGE).read_text()
-    assert "| one node | 500 | 2,000 | 1 | 0.2 |" in planning
-    assert "| three nodes | 750 | 4,000 | 2.00 (1.50 to 2.00) | 0.8 |" in planning
-    assert "| six nodes, with the owner hint | 1,000 | 6,000 | 3.00 (2.40 to 3.60) | 1.8 |" in planning
+    assert "| one node | 500 (400 to 600) | 2,000 | 0.2 |" in planning
+    assert "| three nodes | 750 (600 to 1,200) | 4,000 | 0.8 |" in planning
+    assert "| six nodes, with the owner hint | 1,000 (1,000 to 1,000) | 6,000 | 1.8 |" in planning
+    assert "750" not in first + details
 
 
 def test_without_a_measurement_there_is_no_estimate(tmp_path):
-    write_page({"scale": {"problem": "failed: no disk"}}, tmp_path)
+    first, _ = rendered({"scale": {"problem": "failed: no disk"}}, tmp_path)
+    assert "**the service on more nodes** failed: no disk." in first
     planning = (tmp_path / PLANNING_PAGE).read_text()
-    assert "times one node" not in planning
+    assert "busy cores of PostgreSQL" not in planning
     assert "COMPARE_ARGS=scale" in planning
 
 

@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from bench.compare.__main__ import RESULTS
-from bench.compare.page import METHOD_PAGE, README, write_page
+from bench.compare.page import METHOD_PAGE, README
 from bench.compare.processes import PeerFailed, RunningProgram, reserved_port
 from bench.compare.service.client import Answer, Client, Owners, granted_in
 from bench.compare.service.deployments import Nodes
@@ -26,6 +26,7 @@ from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, request
 from bench.compare.service.measuring import COSTS, Plan
 from bench.compare.service.sides import SIDES
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -211,22 +212,24 @@ def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
     stored = json.loads(RESULTS.read_text())["actorkit"]
     service = stored | {"plan": asdict(Plan()), "distances": distances, "verified": 1234}
 
-    text = write_page({"service": service}, tmp_path).read_text()
+    first, text = rendered({"service": service}, tmp_path)
 
-    assert text.partition("\n## ")[2].startswith("The capacity service\n")
-    assert "| actorkit, three nodes | 150 | 200 | 400 | 150 |" in text
-    assert "| actorkit, one node, batches of 16 | 2,000 | 200 | 2,000 |  |" in text
-    assert "| actorkit, one node, compiled | 700 | 50 | 700 | 700 |" in text
-    assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 200 | 3,000 |  |" in text
-    assert "| SQL, one statement each | 300 | 200 | 300 (2 processes) | 300 |" in text
+    assert first.partition("\n## ")[2].startswith("The capacity service\n")
+    assert "| actorkit, three nodes | 150 | 400 | 150 | 800 (200) |" in first
+    assert "| actorkit, one node, batches of 16 | 2,000 | 2,000 |  | 800 (200) |" in first
+    assert "| actorkit, one node, compiled | 700 | 700 | 700 | 650 (50) |" in first
+    assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 3,000 |  | 800 (200) |" in first
+    assert "| SQL, one statement each | 300 | 300 (2 processes) | 300 | 800 (200) |" in first
+    assert "| ratio of one node to one statement each | 1.50 | 1.50 | 1.50 |" in first
+    assert "| ratio of one node to group commit | **0.50** | **0.50** | **0.50** |" in first
+    assert "than one node, under some load:** SQL with group commit.\n" in first
     readme = (tmp_path / README).read_text()
     assert "| reservations/s, spread over 3,000 pools | 300 | 1,100 | 550 | 150 |" in readme
     assert "| reservations/s, all in one pool | 300 | 1,100 | 550 | 400 |" in readme
     assert "(the database's part) | 800 (200) | 625 (25) | 650 (50) | 800 (200) |" in readme
-    ratios = "300 ÷ 200 = **1.50** (1.50 to 2.00) | 300 ÷ 600 = **0.50** (0.50 to 0.50)"
-    assert f"| 550 (300 to 800) | 50.0 (50.0 to 50.0) | 100 + 400 + 300 | {ratios} |" in text
-    assert "| 2,000 ÷ 1,000 = **2.00**" in text, "batches are compared with batches"
-    assert "| 3,000 ÷ 1,000 = **3.00**" in text
+    assert "| 300 to 800 | 50.0 to 50.0 | 100 + 400 + 300 | 0.4 | 1.50 to 2.00 | 0.50 to 0.50 |" in text
+    assert " | 2.00 (2.00 to 2.00) |\n" in text, "batches are compared with batches"
+    assert " | 3.00 (3.00 to 3.00) |\n" in text
     assert "faster than one node, compiled" not in text, "that table is about pure Python"
     assert "an empty query took 2.20 ms" in text
     lost = "many pools, database on loopback; nine reads per write, database on loopback"
@@ -235,4 +238,4 @@ def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
     assert "| SQL with group commit, batches of 16 | nothing |" in text
     method = (tmp_path / METHOD_PAGE).read_text()
     assert "| `connections=16` / `writers=1` | 3 | 50% / 50% | 2 / 2 / 2 / 2 / 2 / 2 |" in method
-    assert "**The capacity service** has not been measured." in write_page({}, tmp_path).read_text()
+    assert "**the capacity service** has not been measured." in rendered({}, tmp_path)[0]

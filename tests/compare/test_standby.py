@@ -9,10 +9,11 @@ from tempfile import gettempdir
 import pytest
 
 from bench.compare.__main__ import RESULTS
-from bench.compare.page import METHOD_PAGE, README, write_page
+from bench.compare.page import METHOD_PAGE, README
 from bench.compare.page.readme import BEGIN, END
 from bench.compare.processes import scratch
 from bench.compare.service.measuring import QUICK, Plan, measure_plan
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -41,14 +42,15 @@ def test_the_pages_give_the_gain_the_loss_and_the_whole_cpu(tmp_path):
     loads = {"four": case(sql=800, grouped=500, one=400), "hot": case(sql=400, grouped=4000, one=2000)}
     standby = {"plan": asdict(Plan().with_standby()), "distances": {"loopback": {"loads": loads}}, "commit_ms": 3}
 
-    page = write_page({"service": service, "standby": service | standby}, tmp_path).read_text()
+    first, details = rendered({"service": service, "standby": service | standby}, tmp_path)
 
-    assert "| four callers | actorkit, one node | 400 | 10.0 | 300 + 150 + 50 = 500 | 0.2 | 400 ÷ 800 = " in page
-    assert "| one hot pool | actorkit, one node | 2,000 | 32.0 | 300 + 150 + 50 = 500 | 1.0 | 2,000 ÷ 400 = " in page
-    assert "four callers, with a standby" in page.partition("## What each peer does better")[2]
+    assert "| actorkit, one node | 400 | 2,000 |" in first
+    assert "| ratio of one node to one statement each | **0.50** | 5.00 |" in first
+    assert "| ratio of one node to group commit | **0.80** | **0.50** |" in first
+    assert "| four callers | actorkit, one node |  | 10.0 | 300 + 150 + 50 = 500 | 0.2 |" in details
+    assert "| one hot pool | actorkit, one node |  | 32.0 | 300 + 150 + 50 = 500 | 1.0 |" in details
+    assert "four callers, with a standby" in details.partition("## What each peer does better")[2]
     readme = (tmp_path / README).read_text().partition(BEGIN)[2].partition(END)[0]
-    assert "one statement each: four callers **0.50**, one hot pool **5.00**." in page
-    assert "group commit: four callers **0.80**, one hot pool **0.50**." in page
     assert "with a standby, all in one pool | 400 | 4,000 | 2,000 | not measured |" in readme
     assert "with a standby, only four callers | 800 | 500 | 400 | not measured |" in readme
     assert "| four callers | `connections=6` |" in (tmp_path / METHOD_PAGE).read_text()

@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from bench.compare.__main__ import RESULTS
-from bench.compare.page import write_page
 from bench.compare.processes import RunningProgram
 from bench.compare.programs.bank import ALL, FEES, OPENING_CENTS
 from bench.compare.transfers import FEE_BY_LOAD, PROCESSES, WAYS
+from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -48,9 +48,12 @@ def test_the_page_divides_the_rate_of_transactions_by_that_of_each_other_way(tmp
     stored = json.loads(RESULTS.read_text())["actorkit"]
     machine = stored["machine"] | {"busy_percent": 90}
 
-    text = write_page({"transfers": stored | {"machine": machine, "plan": plan, "cases": cases}}, tmp_path).read_text()
+    first, details = rendered({"transfers": stored | {"machine": machine, "plan": plan, "cases": cases}}, tmp_path)
 
-    assert "| actorkit sagas | transfers | 900 ÷ 300 = **3.00** | 300 ÷ 300 = **1.00** |" in text
-    assert "| 2 | 600 (600 to 600) | 900 ÷ 600 = **1.50** (1.50 to 2.00) | 128 | 5.00 | 200 + 100 |" in text
-    assert "measurements began: transfers." in text
-    assert "**The comparison of transfers** has not been measured." in write_page({}, tmp_path).read_text()
+    assert "| actorkit sagas | 3.00 | 1.00 |" in first
+    assert "| Row locks in one SQL function | 1.50 | **0.50** |" in first
+    assert "under some load:** Row locks in one SQL function." in first
+    assert "| 1 | 600 (600 to 600) | 1.50 to 2.00 | 128 | 5.00 | 200 + 100 |" in details
+    assert "| 2 | 600 (600 to 600) | 1.50 (1.50 to 2.00) | 128 | 5.00 | 200 + 100 |" in details
+    assert "measurement of transfers began." in first
+    assert "**transfers** has not been measured." in rendered({}, tmp_path)[0]

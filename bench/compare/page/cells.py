@@ -21,45 +21,64 @@ def table(head: list[str], rows: Iterable[list[str]], *, figures: bool = True) -
     return "\n".join(f"| {' | '.join(row)} |" for row in (head, rule, *rows))
 
 
+def extent(values: list[float]) -> str:
+    """The range of the rounds, for a figure whose median is on the first page. Empty unless there are several."""
+    if len(values) < 2:
+        return ""
+    return f"{number(min(values))} to {number(max(values))}"
+
+
+def _with_extent(middle: float, values: list[float]) -> str:
+    if len(values) < 2:
+        return number(middle)
+    return f"{number(middle)} ({extent(values)})"
+
+
 def spread(values: list[float]) -> str:
-    return number(median(values)) + _range(values) if values else ""
+    """The median of the rounds and their range. Empty if there are no rounds."""
+    if not values:
+        return ""
+    return _with_extent(median(values), values)
 
 
-def _range(values: list[float]) -> str:
-    return f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
-
-
-def division(pairs: list[Pair]) -> str:
-    """The two rates of the median round, and their ratio. Empty if there are no rounds."""
+def ratio_spread(pairs: list[Pair]) -> str:
+    """The median ratio and its range. Empty if there are no rounds."""
     if not pairs:
         return ""
-    pair = median_pair(pairs)
-    return f"{number(pair[0])} ÷ {number(pair[1])} = **{number(ratio(pair))}**"
+    return _with_extent(ratio(median_pair(pairs)), [ratio(pair) for pair in pairs])
 
 
-def division_and_range(pairs: list[Pair]) -> str:
-    return division(pairs) + _range([ratio(pair) for pair in pairs])
+def ratio_extent(pairs: list[Pair]) -> str:
+    """The range of a ratio whose median is on the first page."""
+    return extent([ratio(pair) for pair in pairs])
+
+
+def loses(pairs: list[Pair]) -> bool:
+    """Whether the peer was faster in the median pair of rounds."""
+    return bool(pairs) and ratio(median_pair(pairs)) < 1
+
+
+def verdict(pairs: list[Pair]) -> str:
+    """The median ratio for the first page: bold if actorkit loses, and marked if each side won a round."""
+    if not pairs:
+        return ""
+    text = number(ratio(median_pair(pairs)))
+    if loses(pairs):
+        text = f"**{text}**"
+    ratios = [ratio(pair) for pair in pairs]
+    if min(ratios) < 1 < max(ratios):
+        text += " (mixed)"
+    return text
 
 
 def cpu(result: Result, shape: str, side: str) -> str:
     return " + ".join(map(number, result["cpu_us"].get(shape, {}).get(side, ())))
 
 
-def measured_on(result: Result, versions: dict[str, str]) -> str:
-    return (
-        "Measured on {date} with actorkit {release} at commit {commit}, on {cores} cores of {processor} with a disk "
-        "sync of {sync_ms:g} ms. Versions: {versions}, PostgreSQL {server} with {buffers} of buffers."
-    ).format(
-        **result["machine"],
-        versions=", ".join(f"{name} {value}" for name, value in versions.items() if name != "actorkit"),
-        server=result["postgres"]["server_version"],
-        buffers=result["postgres"]["shared_buffers"],
-    )
+def versions_of(versions: dict[str, str]) -> str:
+    others = (f"{name} {value}" for name, value in versions.items() if name != "actorkit")
+    return f"Versions: {', '.join(others)}."
 
 
 def settings_of(settings: Result) -> str:
     return ", ".join(f"`{name}={value}`" for name, value in settings.items())
-
-
-def origin(result: Result) -> str:
-    return "{release}, {date}, {commit}".format(**result["machine"])

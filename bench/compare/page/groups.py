@@ -1,10 +1,11 @@
-"""The sections of the peers that share one harness: commands, HTTP and workflows, and their recovery."""
+"""The details of the peers that share one harness: commands, HTTP and workflows, and of the large journal."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator
 from pathlib import Path
+from statistics import median
 
 from bench.compare import plots
 from bench.compare.figures import (
@@ -14,17 +15,18 @@ from bench.compare.figures import (
     Results,
     light_rounds,
     measured,
-    median_resumed_s,
     number,
     peak_pairs,
     ranked_ms,
 )
 from bench.compare.page.cells import (
     cpu,
-    division_and_range,
-    measured_on,
+    extent,
+    ratio_extent,
+    ratio_spread,
     spread,
     table,
+    versions_of,
 )
 from bench.compare.peers import Peer
 
@@ -35,17 +37,38 @@ def _shapes(peer: Peer) -> dict[str, str]:
 
 
 def _throughput(rows: plots.Rows, shape: str, title: str, unit: str) -> str:
-    sides = {"baseline": "actorkit ÷ peer"}
-    if any(peak_pairs(result, shape, "compiled") for _, result in rows):
-        sides["compiled"] = "compiled actorkit ÷ this"
+    has_compiled = any(peak_pairs(result, shape, "compiled") for _, result in rows)
 
     def cells(peer: Peer, result: Result) -> Iterator[str]:
         yield from (peer.title, spread(result["peak"].get(shape, {}).get("own", [])))
-        yield from (division_and_range(peak_pairs(result, shape, side)) for side in sides)
+        yield ratio_extent(peak_pairs(result, shape))
+        if has_compiled:
+            yield ratio_spread(peak_pairs(result, shape, "compiled"))
         yield cpu(result, shape, "own")
 
-    head = [title, f"{unit}/s", *sides.values(), "CPU µs each, program + server"]
-    return table(head, (list(cells(*row)) for row in rows))
+    head = [title, f"{unit}/s", "actorkit ÷ this"]
+    if has_compiled:
+        head.append("compiled actorkit ÷ this")
+    return table([*head, "CPU µs each, program + server"], (list(cells(*row)) for row in rows))
+
+
+def _drift(rows: plots.Rows) -> Iterator[str]:
+    """Says how far actorkit's rate beside the peers was from its own row, which is why rows must not be divided."""
+    ours, own = rows[0]
+    if not ours.is_ours:
+        return
+    multiples = [
+        median(sides["baseline"]) / median(own["peak"][shape]["own"])
+        for _, result in rows
+        for shape, sides in result["peak"].items()
+        if "baseline" in sides and shape in own["peak"]
+    ]
+    if multiples:
+        yield (
+            "Do not divide the rates of two rows. actorkit's row comes from rounds of its own, and each ratio from "
+            "rounds in which actorkit alternated with that peer. There actorkit ran at "
+            f"{extent(multiples) or number(multiples[0])} times the rate in its row."
+        )
 
 
 def _across_rounds(rounds: list[Result], name: str) -> str:
@@ -55,12 +78,23 @@ def _across_rounds(rounds: list[Result], name: str) -> str:
     return spread(values)
 
 
+def _latency_ratio(ours: list[Result], theirs: list[Result], name: str) -> str:
+    """actorkit's percentile divided by the peer's, in the alternating rounds."""
+    ours_ms = ranked_ms(ours, name)
+    theirs_ms = ranked_ms(theirs, name)
+    if math.inf in ours_ms:
+        return f"actorkit {_across_rounds(ours, name)}"
+    if not ours_ms or math.inf in theirs_ms:
+        return ""
+    return ratio_spread(list(zip(ours_ms, theirs_ms, strict=True)))
+
+
 def _light_latency(rows: plots.Rows) -> str:
     def cells(peer: Peer, result: Result) -> Iterator[str]:
         plan, own, ours = result["plan"], light_rounds(result), light_rounds(result, "baseline")
         yield peer.title
         for name in ("p50_ms", "p99_ms"):
-            yield from (_across_rounds(own, name), _across_rounds(ours, name))
+            yield from (_across_rounds(own, name), _latency_ratio(ours, own, name))
         slowest_ms = max(ranked_ms(own, "max_ms"))
         yield "failed" if math.isinf(slowest_ms) else number(slowest_ms)
         if "light" in result:
@@ -68,8 +102,8 @@ def _light_latency(rows: plots.Rows) -> str:
         else:
             yield "one run of {light_s:g} s, alone".format(**plan)
 
-    head = ["at {light_rate:,}/s".format(**rows[0][1]["plan"]), "median, ms", "actorkit beside it"]
-    head += ["99th percentile, ms", "actorkit beside it", "slowest, ms", "rounds"]
+    head = ["at {light_rate:,}/s".format(**rows[0][1]["plan"]), "median, ms", "actorkit ÷ this"]
+    head += ["99th percentile, ms", "actorkit ÷ this", "slowest, ms", "rounds"]
     return table(head, (list(cells(*row)) for row in rows))
 
 
@@ -77,7 +111,7 @@ def _latency_under_load(rows: plots.Rows) -> str:
     def cells(peer: Peer, result: Result) -> Iterator[str]:
         half, full = result["latency"]["half"], result["latency"]["full"]
         yield peer.title
-        yield number(full["rate"])
+        yield f"{full['rate'] / median(result['peak']['many']['own']):.0%}"
         for load in (half, full):
             yield " / ".join("failed" if load[name] is None else number(load[name]) for name in ("p50_ms", "p99_ms"))
         runs = [*light_rounds(result), half, full]
@@ -85,27 +119,17 @@ def _latency_under_load(rows: plots.Rows) -> str:
         yield f"{failed:,} of {sum(run['requests'] for run in runs):,}"
         yield f"{full['driver_cpu']:.0%}"
 
-    head = ["", "full load, per second", "at half load", "at full load", "failed at any load", "driver's use of a core"]
+    head = ["", "full load, % of peak", "at half load", "at full load", "failed at any load", "driver's use of a core"]
     return table(head, (list(cells(*row)) for row in rows))
 
 
-def _origins(rows: plots.Rows) -> str:
-    titles: dict[str, list[str]] = {}
-    for peer, result in rows:
-        when = "on {date} with actorkit {release} at commit {commit}".format(**result["machine"])
-        when += " (PostgreSQL with {shared_buffers} of buffers)".format(**result["postgres"])
-        titles.setdefault(when, []).append(peer.title)
-    if len(titles) == 1:
-        return f"Measured {next(iter(titles))}."
-    return " ".join(f"Measured {when}: {'; '.join(names)}." for when, names in titles.items())
-
-
-def group_section(results: Results, images: Path, group: str, heading: str, text: str) -> Iterator[str]:
+def group_details(results: Results, images: Path, group: str, heading: str, text: str) -> Iterator[str]:
     if not (rows := measured(results, group)):
         return
     unit = "workflows" if group == "workflows" else "commands"
     yield f"## {heading}"
     yield text.format(**rows[0][1]["plan"])
+    yield from _drift(rows)
     shapes = _shapes(rows[0][0])
     plots.throughput(rows, shapes, unit, images / f"compare-{group}-throughput.svg")
     yield f"![{heading}: peak throughput](images/compare-{group}-throughput.svg)"
@@ -116,19 +140,19 @@ def group_section(results: Results, images: Path, group: str, heading: str, text
     plots.latency(rows, images / f"compare-{group}-latency.svg")
     yield f"![{heading}: latency at light, half and full load](images/compare-{group}-latency.svg)"
     yield (
-        "The light load is the same for all. A peer's rounds alternate with rounds of actorkit, so compare the figures "
-        "within a row. Each is the median of the rounds, with their range. A single run says little about the tail."
+        "The light load is the same for all. A peer's rounds alternate with rounds of actorkit. These ratios divide "
+        "latencies, so above one actorkit is slower. A single run says little about the tail."
     )
     yield _light_latency(rows)
     yield (
-        "Half and full load refer to each system's own capacity, and each is a single run. Latencies are in "
-        "milliseconds, as median / 99th percentile."
+        "Half and full load refer to each system's own capacity, and each is a single run. The driver measures that "
+        "capacity anew, so it can differ from the peak in the first table. Latencies are in milliseconds, as median / "
+        "99th percentile."
     )
     yield _latency_under_load(rows)
-    yield _origins(rows)
 
 
-def large_section(result: Result) -> Iterator[str]:
+def large_details(result: Result) -> Iterator[str]:
     yield "## A large journal"
     yield (
         "The same commands run in pure Python on two journals. One starts empty. The other starts with {events:,} "
@@ -144,38 +168,11 @@ def large_section(result: Result) -> Iterator[str]:
     titles, sides = SHAPES | {"spread": "all entities"}, ("empty", "large")
 
     def cells(shape: str) -> Iterator[str]:
-        yield from (titles[shape], *(spread(result["peak"][shape][side]) for side in sides))
-        yield division_and_range(peak_pairs(result, shape, "large", "empty"))
+        yield from (titles[shape], spread(result["peak"][shape]["large"]))
+        yield ratio_spread(peak_pairs(result, shape, "large", "empty"))
         yield from (*(cpu(result, shape, side) for side in sides), str(result["checkpoints"][shape]))
 
-    head = ["calls to", *(f"commands/s, {side}" for side in sides), "large ÷ empty"]
+    head = ["calls to", "commands/s, large", "large ÷ empty"]
     head += [*(f"CPU µs, {side}: program + server" for side in sides), "checkpoints"]
     yield table(head, (list(cells(shape)) for shape in result["peak"]))
-    yield measured_on(result, result["versions"])
-
-
-def recovery_section(rows: plots.Rows, images: Path) -> Iterator[str]:
-    yield "## Recovery after kill -9"
-    yield (
-        "The program is killed under light load, and the benchmark starts it again at once, as a supervisor would. Ray "
-        "is the exception: only its actor's process is killed, and Ray restarts it. The database keeps running, and no "
-        "second node stands by. Service has resumed when the first request that was due after the kill succeeds. "
-        "Requests wait in the driver during the outage; those in flight at the kill fail. The time to finish an "
-        "interrupted workflow is not measured. The kills come before the other measurements, so that all histories "
-        "are short. actorkit notices a crash on the same host at once. After the loss of a host it waits for the "
-        "lease to expire, which this table does not show."
-    )
-    plots.recovery(rows, images / "compare-recovery.svg")
-    yield "![Time until service resumes](images/compare-recovery.svg)"
-
-    def cells(peer: Peer, result: Result) -> Iterator[str]:
-        outages = result["outages"]
-        yield peer.title
-        yield "did not resume" if median_resumed_s(result) is None else spread([each["resumed_s"] for each in outages])
-        yield number(max(each["longest_wait_s"] for each in outages))
-        yield f"{sum(each['failed'] for each in outages):,} in {len(outages)} kills"
-        yield f"{result['verified']:,}"
-
-    head = ["", "resumes after, s", "longest wait, s", "failed requests", "acknowledged and found stored"]
-    yield table(head, (list(cells(*row)) for row in rows))
-    yield _origins(rows)
+    yield versions_of(result["versions"])

@@ -1,4 +1,4 @@
-"""The section on job queues."""
+"""The details of the job queues."""
 
 from __future__ import annotations
 
@@ -13,22 +13,27 @@ from bench.compare.figures import (
 )
 from bench.compare.job_systems import ISOLATED, SHARED, SYSTEMS, JobSystem
 from bench.compare.page.cells import (
-    division_and_range,
-    measured_on,
+    ratio_extent,
+    ratio_spread,
     spread,
     table,
+    versions_of,
 )
 
 JOB_PROCESSES = "producer", "workers", "server"
 JOB_RATE = "jobs/s", "CPU µs per job, producer + workers + server"
 
 
-def _job_rate(rounds: list[Result]) -> list[str]:
+def _job_cpu(rounds: list[Result]) -> str:
     cpu_us = (median(each[f"{name}_cpu_us"] for each in rounds) for name in JOB_PROCESSES)
-    return [spread([each["per_second"] for each in rounds]), " + ".join(map(number, cpu_us))]
+    return " + ".join(map(number, cpu_us))
 
 
-def jobs_section(result: Result) -> Iterator[str]:
+def _job_rate(rounds: list[Result]) -> list[str]:
+    return [spread([each["per_second"] for each in rounds]), _job_cpu(rounds)]
+
+
+def jobs_details(result: Result) -> Iterator[str]:
     systems = result["systems"]
     yield "## Jobs"
     yield (
@@ -44,7 +49,7 @@ def jobs_section(result: Result) -> Iterator[str]:
     def cells(system: JobSystem) -> Iterator[str]:
         yield from (system.title, *_job_rate(systems[system.name]["rounds"]))
         for ours in (ISOLATED, SHARED):
-            yield division_and_range(job_pairs(result, ours.name, system.name)) if system.is_peer else ""
+            yield ratio_extent(job_pairs(result, ours.name, system.name)) if system.is_peer else ""
         yield f"{systems[system.name]['verified']:,}"
 
     head = ["", *JOB_RATE, "a process per slot ÷ this", "slots in one process ÷ this", "jobs checked"]
@@ -57,7 +62,7 @@ def jobs_section(result: Result) -> Iterator[str]:
         f"step starts again after {spread(result['reruns_s'])} s. The pool has been up for at least "
         f"{result['plan']['pool_age_s']:g} s. The peers are not measured."
     )
-    yield measured_on(result, {name: value for own in systems.values() for name, value in own["versions"].items()})
+    yield versions_of({name: value for own in systems.values() for name, value in own["versions"].items()})
 
 
 def _job_latency(result: Result) -> Iterator[str]:
@@ -87,24 +92,21 @@ def _job_backlog(result: Result) -> Iterator[str]:
         f"count starts or new jobs, whichever are fewer. After them, the node has grown by {loaded_mb} MB in total. "
         f"The peers are not measured."
     )
+    rows = []
     if pairs := backlog_pairs(own):
         yield (
             "The rounds alternate with those of a second node, which has no backlog. Each round of both has a new "
             "worker, because a worker that stayed would drain the backlog."
         )
-        without = ["none", *_job_rate(own["rounds_without"]), ""]
+        rows.append(["none", "", _job_cpu(own["rounds_without"]), ""])
     else:
-        without = [
-            "none (from above, not in alternating rounds)",
-            *_job_rate(result["systems"][SHARED.name]["rounds"]),
-            "",
-        ]
+        yield "These rounds did not alternate with rounds without a backlog, so they have no ratio."
     depth = f"{min(each['waiting'] for each in own['rounds']):,} jobs"
-    rows = [without, [depth, *_job_rate(own["rounds"]), division_and_range(pairs)]]
+    rows.append([depth, *_job_rate(own["rounds"]), ratio_spread(pairs)])
     if drains := own.get("drains"):
         yield (
             f"After each round, the worker drains the backlog for {result['plan']['drain_s']:g} s, with no new jobs. "
             "That row counts starts. Unlike the other rows, it leaves out the cost of enqueuing."
         )
-        rows.append(["draining, no new jobs", *_job_rate(drains), division_and_range(backlog_pairs(own, "drains"))])
+        rows.append(["draining, no new jobs", *_job_rate(drains), ratio_spread(backlog_pairs(own, "drains"))])
     yield table(["backlog", *JOB_RATE, "÷ none"], rows)

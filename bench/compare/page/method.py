@@ -1,8 +1,8 @@
-"""The page of the method and the settings, and the table of the machine."""
+"""The page of the method and the settings."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from bench.compare import plots
 from bench.compare.figures import (
@@ -14,7 +14,6 @@ from bench.compare.job_systems import SYSTEMS
 from bench.compare.page.cells import (
     GENERATED,
     settings_of,
-    spread,
     table,
 )
 from bench.compare.page.service import service_setups
@@ -28,7 +27,8 @@ METHOD_INTRODUCTION = f"""\
 
 # Method and settings of the comparison
 
-This page says how [the benchmarks against other systems](../../docs/benchmarks.md) were measured."""
+This page says how [the benchmarks against other systems](../../docs/benchmarks.md) and
+[their details](../../docs/benchmark-details.md) were measured."""
 
 METHOD = """\
 ## Method
@@ -37,8 +37,9 @@ METHOD = """\
   database. Temporal uses SQLite. The driver, the program and the database share the machine's cores. A slower disk
   favours systems that combine writes in one commit.
 - **Buffers.** A new measurement gives every system `shared_buffers={buffers}`, which
-  [holds the indexes of idempotency keys](../../docs/how-to/postgresql.md#size-the-buffers). Each section of the
-  results names the size with which it was measured. A smaller one slows the loads with keys on many entities.
+  [holds the indexes of idempotency keys](../../docs/how-to/postgresql.md#size-the-buffers).
+  [The results](../../docs/benchmarks.md#what-was-measured-and-when) name the size with which each part was measured.
+  A smaller one slows the loads with keys on many entities.
 - **Checkpoints.** For the service, commands and workflows, PostgreSQL starts a checkpoint every 30 s, ten times as
   often as by default. Checkpoints and autovacuum run during the rounds of both sides. A table below counts them.
 - **Warm-up.** actorkit first takes over a million commands, with keys except behind FastAPI. Each of the 1,000 entities
@@ -78,10 +79,6 @@ METHOD = """\
   fails unless it stores one command and always gives the same reply."""
 
 
-def _distinct(values: Iterable[object]) -> str:
-    return " or ".join(dict.fromkeys(map(str, values)))
-
-
 def _transfer_setups() -> Iterator[str]:
     yield "## Transfers"
     links = ([f"[{way.title}](programs/{way.module}.py)", way.setup] for way in WAYS)
@@ -117,22 +114,9 @@ def _setups(rows: plots.Rows) -> Iterator[str]:
         )
         yield f"{result['warm_up_calls']:,}" if "warm_up_calls" in result else ""
         yield " + ".join(map(str, result["checkpoints"].values()))
-        yield "{date}, at commit {commit}".format(**result["machine"])
 
     head = ["", "versions", "settings", "measurement", "calls in the warm-up", "checkpoints in the rounds, by load"]
-    yield table([*head, "measured on"], (list(cells(*row)) for row in rows), figures=False)
-
-
-def machine_section(rows: plots.Rows) -> Iterator[str]:
-    yield "## The machine"
-    machines = [result["machine"] for _, result in rows]
-    facts = {
-        "hardware": (f"{each['cores']} cores of {each['processor']}, {each['memory_gib']} GiB" for each in machines),
-        "system": (f"{each['system']}, {each['file_system']}" for each in machines),
-        "one disk sync": [f"{spread([each['sync_ms'] for each in machines])} ms"],
-        "PostgreSQL": (", ".join(f"`{name}={value}`" for name, value in each["postgres"].items()) for _, each in rows),
-    }
-    yield table(["machine", ""], ([name, _distinct(values)] for name, values in facts.items()), figures=False)
+    yield table(head, (list(cells(*row)) for row in rows), figures=False)
 
 
 def method_blocks(results: Results) -> Iterator[str]:

@@ -1,35 +1,43 @@
-"""The section on the capacity service, and its part of the method page."""
+"""The sections on the capacity service, and its part of the method page."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from statistics import median
 
 from bench.compare.figures import Result, number, service_pairs
-from bench.compare.page.cells import division_and_range, measured_on, settings_of, spread, table
+from bench.compare.page.cells import (
+    extent,
+    ratio_extent,
+    ratio_spread,
+    settings_of,
+    spread,
+    table,
+    verdict,
+    versions_of,
+)
 from bench.compare.service.loads import LOADS, POOLS_PER_REGION
 from bench.compare.service.sides import BATCH, CONNECTIONS, SIDES
 
 DISTANCES = {"loopback": "database on loopback", "2ms": "database 2 ms away"}
-PEER_TITLES = {"sql": "one statement each", "grouped": "SQL with group commit"}
+PEER_TITLES = {"sql": "one statement each", "grouped": "group commit"}
 
 INTRODUCTION = """\
-[The capacity service](../examples/capacity_service/README.md) sells units of pools over HTTP, and never oversells. It
-runs with its default settings, on one node and on three. One node also runs on [the compiled wheel](how-to/compile.md).
-The two peers are the same service in aiohttp and asyncpg,
-without actorkit. [The first](../bench/compare/programs/sql_service.py) runs one SQL statement for each reservation.
+[The capacity service](../examples/capacity_service/README.md) sells units of pools over HTTP, and never oversells.
+Its peers are the same service in aiohttp and asyncpg, without actorkit.
+[The first](../bench/compare/programs/sql_service.py) runs one SQL statement for each reservation.
 [The second](../bench/compare/programs/group_commit_service.py) has its own group commit: all waiting reservations share
-one statement. Each peer runs with the numbers of processes and connections that were fastest under each load.
+one statement. The peers are tuned for each load, and actorkit has its default settings.
 
 {callers} callers each send a request as soon as they have the last answer, and every reservation has an idempotency
-key. They reserve in any of {pools:,} pools, or all in one hot pool, or read the availability of {region} pools nine
-times for each reservation. With the owner hint, a caller sends each reservation to the node that owns the pool.
-Batches of {batch} go to `/rpc/reserve-each` from fewer callers, so {callers} reservations are still in flight.
+key. The callers reserve in any of {pools:,} pools, or all in one hot pool, or read the availability nine times for each
+reservation. With the owner hint, a caller sends each reservation to the node that owns the pool."""
 
-You can add nodes more easily than database servers, so the table gives the database's CPU time beside the rates.
-All nodes, the database and the callers share {cores} cores, and three nodes divide the callers among them. Their rows
-therefore show the cost of a cluster, and not
-[what three machines can do](explanation/capacity-planning.md#what-more-nodes-gain)."""
+NOTES = """\
+A node is one process, and so is a peer unless its cell says otherwise. The services, the database and the callers share
+{cores} cores, so three nodes show only the cost of a cluster. The database's CPU time matters because you can add nodes
+more easily than database servers. [Every load](benchmark-details.md#every-load) has more ratios, and a distant
+database."""
 
 GROUP_COMMIT = """\
 ### What group commit in SQL does, and what it cannot do
@@ -52,11 +60,10 @@ More SQL could lift most of these limits. The measured loads have no rejections 
 peer's best case. [Its tests](../tests/compare/test_group_commit.py) count its commits in the other cases."""
 
 DETAILS = """\
-### Every load
-
-A rate is the median of the rounds, and parentheses hold their range. Each reservation of a batch counts as a request.
-A division shows the pair of rounds with the median ratio; above one, actorkit is faster. Against group commit, batches
-are compared with batches."""
+Each reservation of a batch counts as a request. Batches of {batch} go to `/rpc/reserve-each` from fewer callers, so
+{callers} reservations are still in flight. Against group commit, batches are compared with batches. A read asks for the
+availability of {region} pools. Three nodes divide the callers among them. Each peer runs with the numbers of processes
+and connections that were fastest under each load. The cores are those that the service and the database use."""
 
 METHOD = """\
 ## The capacity service
@@ -98,8 +105,12 @@ def cases(result: Result) -> Iterator[tuple[str, Result]]:
             yield f"{LOADS[load]}, {DISTANCES[distance]}", case
 
 
+def rounds_of(case: Result, side: str, name: str) -> list[float]:
+    return [each[name] for each in case["sides"][side]["rounds"]]
+
+
 def middle(case: Result, side: str, name: str) -> float:
-    return median(each[name] for each in case["sides"][side]["rounds"])
+    return median(rounds_of(case, side, name))
 
 
 def cpu_us(case: Result, side: str, *names: str) -> str:
@@ -116,82 +127,82 @@ def cores_used(case: Result, side: str) -> float:
     return whole_cpu_us(case, side) * middle(case, side, "per_second") / 1e6
 
 
-def _whole_cpu(case: Result, work: str) -> str:
-    costs = (
-        f"{title} {whole_cpu_us(case, side):,} µs on {cores_used(case, side):.1f} cores"
-        for side, title in ({"one": "one node"} | PEER_TITLES).items()
-        if side in case["sides"]
-    )
-    return f"The whole CPU of service and database, for {work}: {', '.join(costs)}."
+def rate_cell(case: Result, side: str) -> str:
+    """The median rate, with the number of processes if there are several. Empty if the side did not run."""
+    if side not in case["sides"]:
+        return ""
+    text = f"{middle(case, side, 'per_second'):,.0f}"
+    processes = case["sides"][side]["settings"].get("processes", 1)
+    if processes > 1:
+        text += f" ({processes} processes)"
+    return text
 
 
-def headline(result: Result) -> Iterator[str]:
-    """The table that leads the page. It has each side's rate under each load once."""
-    loads = result["distances"]["loopback"]["loads"]
-
-    def cell(load: str, side: str, name: str) -> str:
-        if side not in loads[load]["sides"]:
-            return ""
-        figure = f"{middle(loads[load], side, name):,.0f}"
-        processes = loads[load]["sides"][side]["settings"].get("processes", 1)
-        if name == "per_second" and processes > 1:
-            return f"{figure} ({processes} processes)"
-        return figure
-
-    columns = {
-        f"reservations/s in {result['plan']['pools']:,} pools": ("many", "per_second"),
-        "database CPU for each, µs": ("many", "server_cpu_us"),
-        "reservations/s in one hot pool": ("hot", "per_second"),
-        "requests/s at nine reads per write": ("reads", "per_second"),
-    }
-    rows = (
-        [SIDES[side].title, *(cell(load, side, name) for load, name in columns.values())]
-        for side in loads["many"]["sides"]
-    )
-    yield table(["", *columns], rows)
-    yield (
-        "These are the medians of {rounds} interleaved rounds in one run of actorkit {release} ({commit}), with "
-        "PostgreSQL {server_version} on the same {cores} cores of {processor}. A node is one process, and runs pure "
-        "Python unless its row says compiled. An SQL service has one process, or two where that was faster. "
-        "[Every load](#every-load) has the ratios. In {pools:,} pools:"
-    ).format_map(result["plan"] | result["machine"] | result["postgres"])
-    sentences = [
-        _whole_cpu(loads["many"], "a reservation"),
-        _whole_cpu(loads["reads"], "a request at nine reads per write"),
-    ]
-    yield "\n".join(f"- {sentence}" for sentence in sentences)
+def ratio_rows(loads: list[Result]) -> Iterator[list[str]]:
+    """The first page's ratios: a row for each peer, with one node's ratio under each of these loads."""
+    for peer, title in PEER_TITLES.items():
+        yield [f"ratio of one node to {title}", *(verdict(service_pairs(case, "one", peer)) for case in loads)]
 
 
-def _details(distance: str, result: Result) -> Iterator[str]:
+def _headline(result: Result) -> str:
+    by_name = result["distances"]["loopback"]["loads"]
+    names = "many", "hot", "reads"
+    loads = [by_name[name] for name in names]
+    many = by_name["many"]
+    rows = []
+    for side in many["sides"]:
+        cost = f"{whole_cpu_us(many, side):,} ({middle(many, side, 'server_cpu_us'):,.0f})"
+        rows.append([SIDES[side].title, *(rate_cell(case, side) for case in loads), cost])
+    rows += ([*row, ""] for row in ratio_rows(loads))
+    head = ["requests/s", *(LOADS[name] for name in names), "µs of CPU each in many pools (the database's part)"]
+    return table(head, rows)
+
+
+def service_section(result: Result) -> Iterator[str]:
+    yield "## The capacity service"
+    yield INTRODUCTION.format_map(result["plan"])
+    yield _headline(result)
+    yield NOTES.format_map(result["machine"])
+    missing = [side.title for name, side in SIDES.items() if name not in result["plan"]["sides"]]
+    if missing:
+        yield f"This run did not measure: {'; '.join(missing)}."
+    yield GROUP_COMMIT
+
+
+def _every_load(distance: str, result: Result) -> Iterator[str]:
     def cells(load: str, case: Result, side: str) -> Iterator[str]:
+        rates = spread
+        costs = spread
+        ratios = ratio_spread
+        if distance == "loopback":  # The headline has these medians.
+            rates = extent
+            if load == "many":
+                costs = extent
+            if side == "one":
+                ratios = ratio_extent
         yield from (LOADS[load], SIDES[side].title)
-        yield spread([each["per_second"] for each in case["sides"][side]["rounds"]])
-        yield spread([each["server_cpu_us"] for each in case["sides"][side]["rounds"]])
+        yield rates(rounds_of(case, side, "per_second"))
+        yield costs(rounds_of(case, side, "server_cpu_us"))
         yield cpu_us(case, side, "service", "client", "proxy")
-        yield from [division_and_range(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
+        yield f"{cores_used(case, side):.1f}"
+        yield from [ratios(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
 
     yield f"With the {DISTANCES[distance]}, an empty query took {number(result['round_trip_ms'])} ms."
-    head = ["load", "", "requests/s", "database CPU, µs each", "CPU µs each, service + callers + proxy"]
+    head = ["load", "", "requests/s", "database CPU, µs each", "CPU µs each, service + callers + proxy", "cores used"]
     head += ["÷ one statement each", "÷ group commit"]
     rows = (list(cells(load, case, side)) for load, case in result["loads"].items() for side in case["sides"])
     yield table(head, rows)
 
 
-def service_section(result: Result, after_headline: Iterable[str]) -> Iterator[str]:
-    yield "## The capacity service"
-    yield INTRODUCTION.format(**result["plan"], region=POOLS_PER_REGION, batch=BATCH, cores=result["machine"]["cores"])
-    yield from headline(result)
-    yield from after_headline
-    missing = [side.title for name, side in SIDES.items() if name not in result["plan"]["sides"]]
-    if missing:
-        yield f"This run did not measure: {'; '.join(missing)}."
-    yield GROUP_COMMIT
-    yield DETAILS
+def service_details(result: Result) -> Iterator[str]:
+    yield "## Every load"
+    yield "These are the loads of [the capacity service](benchmarks.md#the-capacity-service)."
+    yield DETAILS.format(**result["plan"], region=POOLS_PER_REGION, batch=BATCH)
     for distance, own in result["distances"].items():
-        yield from _details(distance, own)
+        yield from _every_load(distance, own)
     yield (
         f"After a final kill, all {result['verified']:,} acknowledged reservations were stored exactly once. "
-        + measured_on(result, result["versions"])
+        + versions_of(result["versions"])
     )
 
 

@@ -1,29 +1,32 @@
-"""The section on the capacity service with a synchronous standby, and its part of the method page."""
+"""The sections on the capacity service with a synchronous standby, and its part of the method page."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from statistics import median
 
-from bench.compare.figures import Result, median_pair, number, ratio, service_pairs
-from bench.compare.page.cells import division_and_range, measured_on, settings_of, spread, table
-from bench.compare.page.service import PEER_TITLES, cores_used, cpu_us, whole_cpu_us
+from bench.compare.figures import Result, number, service_pairs
+from bench.compare.page.cells import extent, ratio_extent, settings_of, table, versions_of
+from bench.compare.page.service import PEER_TITLES, cores_used, cpu_us, rate_cell, ratio_rows, rounds_of, whole_cpu_us
 from bench.compare.service.loads import STANDBY_LOADS, callers_of
 from bench.compare.service.sides import SIDES
 
 INTRODUCTION = """\
 ## The capacity service with a standby
 
-[The manual prescribes a synchronous standby](how-to/database-failover.md) for production. Here one node and both SQL
-services run beside a primary whose standby is {standby_ms:g} ms away. The smallest commit took {commit_ms} ms.
+[The manual prescribes a synchronous standby](how-to/database-failover.md) for production. Here the standby is
+{standby_ms:g} ms away. An SQL statement holds its row lock until the standby has answered, so a hot pool takes one
+commit at a time. A node shares each commit between all waiting commands. But its commits are serial: a command waits
+for the running commit and then for its own, where SQL statements on different rows commit at once. The load with four
+callers shows that cost."""
 
-An SQL statement holds its row lock until the standby has answered, so a hot pool takes one commit at a time. A node
-shares each commit between all waiting commands. But its commits are serial: a command waits for the running commit and
-then for its own, where SQL statements on different rows commit at once. The load with four callers shows that cost.
-The other loads have {callers} callers.
+DETAILS = """\
+## With a standby
 
+One node and both SQL services run beside [a primary with a standby](benchmarks.md#the-capacity-service-with-a-standby).
+The smallest commit took {commit_ms} ms. A load has {callers} callers, unless its name says otherwise.
 The whole CPU is that of the service, the primary and the standby. A node is one process, while an SQL service and its
-database can use all {cores} cores. Above one, a division says that actorkit is faster."""
+database can use all {cores} cores."""
 
 METHOD = """\
 ## The capacity service with a standby
@@ -49,38 +52,29 @@ def standby_cases(result: Result) -> dict[str, Result]:
     return {f"{STANDBY_LOADS[load]}, with a standby": case for load, case in _loads(result).items()}
 
 
-def standby_headline(result: Result) -> Iterator[str]:
-    """The ratios of one node under every load, which follow the headline's table."""
-    yield (
-        "With a synchronous standby {standby_ms:g} ms away, in a run of actorkit {release} ({commit}), one node has "
-        "these multiples of the rate of SQL:"
-    ).format_map(result["plan"] | result["machine"])
-    lines = []
-    for peer, title in PEER_TITLES.items():
-        ratios = (
-            f"{STANDBY_LOADS[load]} **{number(ratio(median_pair(service_pairs(case, 'one', peer))))}**"
-            for load, case in _loads(result).items()
-        )
-        lines.append(f"- Against {title}: {', '.join(ratios)}.")
-    yield "\n".join(lines)
-
-
 def standby_section(result: Result) -> Iterator[str]:
+    loads = list(_loads(result).values())
+    yield INTRODUCTION.format_map(result["plan"])
+    rows = [[SIDES[side].title, *(rate_cell(case, side) for case in loads)] for side in loads[0]["sides"]]
+    yield table(["requests/s", *(STANDBY_LOADS[load] for load in _loads(result))], [*rows, *ratio_rows(loads)])
+
+
+def standby_details(result: Result) -> Iterator[str]:
     def cells(load: str, case: Result, side: str) -> Iterator[str]:
-        rates = [each["per_second"] for each in case["sides"][side]["rounds"]]
-        yield from (STANDBY_LOADS[load], SIDES[side].title, spread(rates))
+        rates = rounds_of(case, side, "per_second")
+        yield from (STANDBY_LOADS[load], SIDES[side].title, extent(rates))
         yield number(callers_of(load, result["plan"]["callers"]) / median(rates) * 1e3)
         yield f"{cpu_us(case, side, 'service', 'server', 'standby')} = {whole_cpu_us(case, side):,}"
         yield f"{cores_used(case, side):.1f}"
-        yield from [division_and_range(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
+        yield from [ratio_extent(service_pairs(case, side, peer)) for peer in SIDES[side].rivals] or ["", ""]
 
-    yield INTRODUCTION.format(**result["plan"], commit_ms=number(result["commit_ms"]), cores=result["machine"]["cores"])
+    yield DETAILS.format(**result["plan"], commit_ms=number(result["commit_ms"]), cores=result["machine"]["cores"])
     head = ["load", "", "requests/s", "mean wait, ms", "whole CPU, µs each: service + primary + standby", "cores used"]
     rows = (list(cells(load, case, side)) for load, case in _loads(result).items() for side in case["sides"])
     yield table([*head, "÷ one statement each", "÷ group commit"], rows)
     yield (
         f"After a final kill of the services, all {result['verified']:,} acknowledged reservations were stored exactly "
-        "once. " + measured_on(result, result["versions"])
+        "once. " + versions_of(result["versions"])
     )
 
 

@@ -1,4 +1,4 @@
-"""The summary of all ratios, with the parts that are missing or were disturbed."""
+"""The first page's ratios against the other systems."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Iterator
 
 from bench.compare.figures import (
     FEW_CALLERS_SHAPES,
+    SHAPES,
+    Result,
     Results,
     job_pairs,
     measured,
@@ -13,89 +15,84 @@ from bench.compare.figures import (
     transfer_pairs,
 )
 from bench.compare.job_systems import ISOLATED, SHARED, SYSTEMS
-from bench.compare.page.cells import (
-    division,
-    origin,
-    table,
-)
-from bench.compare.peers import PEERS
+from bench.compare.page.cells import table, verdict
 from bench.compare.transfers import WAYS
 
-BUSY_MAX_PERCENT = 20
-SUMMARY = """\
-Each cell divides actorkit's peak throughput by the peer's, both per second. Above one, actorkit is faster.
+INTRODUCTION = """\
+Each cell is a ratio: actorkit's peak throughput divided by the peer's. An empty cell was not measured.
+[The setups](../bench/compare/README.md#how-the-setups-differ) describe each peer, and differ in what they store."""
 
-The two sides ran in alternating rounds, and a cell shows the pair of rounds with the median ratio. actorkit ran again
-beside each peer, and its rate differs widely between those runs. So divide only the two rates of one cell. In the
-later tables, a single figure is the median of the rounds, and parentheses hold their range. Each row is measured
-on its own, so the last column gives the release of actorkit that it measured. `+dev` marks a commit between
-that release and the next."""
+COMMANDS = """\
+[A command](benchmark-details.md#commands) takes units from a stock, and stores one event. "With keys" means that each
+command has an idempotency key. The loads on 1,000 entities and on one have {in_flight:,} calls in flight, so many
+commands can share a commit. The loads with fewer callers are closer to a service's."""
+
+WORKFLOWS = """\
+[A workflow](benchmark-details.md#workflows) runs three trivial steps, so the ratios show each engine's overhead.
+Temporal's development server does not show what a production cluster can do."""
+
+TRANSFERS = """\
+[A transfer](benchmark-details.md#transfers) moves money between two accounts. The ratios compare actorkit's
+transactions with two other ways, each in one process."""
+
+JOBS = """\
+[A job](benchmark-details.md#jobs) is enqueued by one process, and runs in a worker. An actorkit worker runs each job in
+a slot, which can have a process of its own."""
 
 
-def _absent(results: Results) -> Iterator[str]:
-    titles = {"service": "The capacity service"} | {peer.name: peer.title for peer in PEERS}
-    titles |= {"transfers": "The comparison of transfers", "jobs": "The comparison of job queues"}
-    titles["standby"] = "The capacity service with a standby"
-    titles["large"] = "The large journal"
-    titles["report"] = "The comparison of snapshots and actors"
-    for name, title in titles.items():
-        if problem := results.get(name, {"problem": "has not been measured"}).get("problem"):
-            yield f"- **{title}** " + " ".join(problem.split()).replace("<", "&lt;").rstrip(".") + "."
+def _commands(results: Results) -> Iterator[str]:
+    peers = [(peer, result) for peer, result in measured(results, "commands", "http") if not peer.is_ours]
+    if not peers:
+        return
+    shapes = SHAPES | FEW_CALLERS_SHAPES
+    yield "### Commands"
+    yield COMMANDS.format_map(peers[0][1]["plan"])
+    rows = ([peer.title, *(verdict(peak_pairs(result, shape)) for shape in shapes)] for peer, result in peers)
+    yield table(["against", *shapes.values()], rows)
+    for peer, result in peers:
+        if peer.group == "http":
+            connections = result["plan"]["in_flight"]
+            yield f"Against {peer.title}, actorkit also runs behind FastAPI, with {connections:,} connections."
 
 
-def _few_callers(results: Results) -> Iterator[str]:
-    rows = [
-        [peer.title, *(division(peak_pairs(result, shape)) for shape in FEW_CALLERS_SHAPES), origin(result)]
-        for peer, result in measured(results, "commands")
-        if not peer.is_ours and FEW_CALLERS_SHAPES.keys() <= result["peak"].keys()
-    ]
-    if rows:
-        yield "The commands above have many callers. With fewer, fewer commands share a commit:"
-        yield table(["against", *FEW_CALLERS_SHAPES.values(), "release, date, commit"], rows)
+def _workflows(results: Results) -> Iterator[str]:
+    peers = [(peer, result) for peer, result in measured(results, "workflows") if not peer.is_ours]
+    if not peers:
+        return
+    yield "### Workflows"
+    yield WORKFLOWS
+    rows = ([peer.title, verdict(peak_pairs(result, "many"))] for peer, result in peers)
+    yield table(["against", "concurrent runs"], rows)
+
+
+def _transfers(result: Result) -> Iterator[str]:
+    cases = {case["load"]: case for case in result["cases"] if case["processes"] == 1}
+    loads = {"uniform": "uniform accounts", "fee": "each also pays a fee to one account"}
+    yield "### Transfers"
+    yield TRANSFERS
+    rows = ([way.title, *(verdict(transfer_pairs(cases[load], way.name)) for load in loads)] for way in WAYS[1:])
+    yield table(["against", *loads.values()], rows)
+
+
+def _jobs(result: Result) -> Iterator[str]:
+    setups = ISOLATED, SHARED
+    yield "### Jobs"
+    yield JOBS
+    rows = (
+        [peer.title, *(verdict(job_pairs(result, ours.name, peer.name)) for ours in setups)]
+        for peer in SYSTEMS
+        if peer.is_peer
+    )
+    yield table(["against", *(ours.title for ours in setups)], rows)
 
 
 def summary_section(results: Results) -> Iterator[str]:
-    yield "## Summary of the other comparisons" if "distances" in results.get("service", {}) else "## Summary"
-    yield SUMMARY
-    shapes = "many", "one", "many_keyed", "one_keyed"
-    rows = [
-        [peer.title, ("workflows" if peer.group == "workflows" else "commands") + form]
-        + [division(peak_pairs(result, shape, side)) for shape in shapes]
-        + [origin(result)]
-        for peer, result in measured(results)
-        for side, form in (("baseline", ""), ("compiled", " (actorkit compiled)"))
-        if side in result["peak"]["many"] and not peer.is_ours
-    ]
-    if cases := [case for case in results.get("transfers", {}).get("cases", ()) if case["processes"] == 1]:
-        rest = "", "", origin(results["transfers"])
-        rows += [
-            [way.title, "transfers", *(division(transfer_pairs(case, way.name)) for case in cases), *rest]
-            for way in WAYS[1:]
-        ]
-    if "systems" in (jobs := results.get("jobs", {})):
-        rest = "", "", "", origin(jobs)
-        rows += [
-            [peer.title, f"jobs ({ours.title})", division(job_pairs(jobs, ours.name, peer.name)), *rest]
-            for peer in SYSTEMS
-            if peer.is_peer
-            for ours in (ISOLATED, SHARED)
-        ]
-    head = ["against", "work", "many entities or runs", "one entity", "many, with keys", "one, with keys"]
-    yield table([*head, "release, date, commit"], rows)
-    yield from _few_callers(results)
-    if absent := list(_absent(results)):
-        yield "Missing from this page:"
-        yield "\n".join(absent)
-    machines = {peer.title: result["machine"] for peer, result in measured(results)}
-    if "distances" in results.get("service", {}):
-        machines["the capacity service"] = results["service"]["machine"]
-    if "distances" in results.get("standby", {}):
-        machines["the capacity service with a standby"] = results["standby"]["machine"]
-    if cases:
-        machines["transfers"] = results["transfers"]["machine"]
-    if "peak" in results.get("large", {}):
-        machines["the large journal"] = results["large"]["machine"]
-    if "systems" in jobs:
-        machines["jobs"] = jobs["machine"]
-    if busy := [title for title, machine in machines.items() if machine["busy_percent"] > BUSY_MAX_PERCENT]:
-        yield f"**Other work was using the machine** when these measurements began: {', '.join(busy)}."
+    blocks = [*_commands(results), *_workflows(results)]
+    if "cases" in results.get("transfers", {}):
+        blocks += _transfers(results["transfers"])
+    if "systems" in results.get("jobs", {}):
+        blocks += _jobs(results["jobs"])
+    if blocks:
+        yield "## Summary of the other comparisons"
+        yield INTRODUCTION
+        yield from blocks

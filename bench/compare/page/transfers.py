@@ -1,4 +1,4 @@
-"""The section on transfers."""
+"""The details of the transfers."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from bench.compare.figures import (
     transfer_pairs,
 )
 from bench.compare.page.cells import (
-    division_and_range,
-    measured_on,
+    ratio_extent,
+    ratio_spread,
     spread,
     table,
+    versions_of,
 )
 from bench.compare.transfers import WAYS, Way
 
 
-def transfers_section(result: Result) -> Iterator[str]:
+def transfers_details(result: Result) -> Iterator[str]:
     yield "## Transfers"
     yield (
         "A transfer moves money between two of {accounts:,} accounts, which are chosen uniformly. It has a random "
@@ -28,9 +29,8 @@ def transfers_section(result: Result) -> Iterator[str]:
         "Two processes of actorkit form a cluster, so about half of their calls cross processes.\n\n"
         "After a warm-up of {warm_up_s:g} s, each program tries three numbers of concurrent callers and keeps the "
         "fastest. The programs then alternate for {rounds} rounds of {round_s:g} s. Finally they are killed, and a new "
-        "process checks that every balance is exactly what the acknowledged transfers give. The summary shows the "
-        'figures for one process, with the fee account under "one entity". PostgreSQL starts a checkpoint every '
-        "{checkpoint_timeout}."
+        "process checks that every balance is exactly what the acknowledged transfers give. PostgreSQL starts a "
+        "checkpoint every {checkpoint_timeout}."
     ).format(**result["plan"], checkpoint_timeout=result["postgres"].get("checkpoint_timeout", "5min"))
 
     def cells(case: Result, way: Way) -> Iterator[str]:
@@ -40,7 +40,12 @@ def transfers_section(result: Result) -> Iterator[str]:
             for name in ("per_second", "mean_ms", "program_cpu_us", "server_cpu_us")
         )
         yield from (way.title, str(case["processes"]), spread(rates))
-        yield "" if way is WAYS[0] else division_and_range(transfer_pairs(case, way.name))
+        if way is WAYS[0]:
+            yield ""
+        elif case["processes"] == 1:
+            yield ratio_extent(transfer_pairs(case, way.name))
+        else:
+            yield ratio_spread(transfer_pairs(case, way.name))
         yield from (f"{own['callers']:,}", number(median(waits_ms)))
         yield f"{number(median(program_us))} + {number(median(server_us))}"
 
@@ -48,4 +53,4 @@ def transfers_section(result: Result) -> Iterator[str]:
     for load, title in (("uniform", "uniform accounts"), ("fee", "with one fee account")):
         rows = (list(cells(case, way)) for case in result["cases"] if case["load"] == load for way in WAYS)
         yield table([title, *head, "CPU µs per transfer, program + server"], rows)
-    yield measured_on(result, result["versions"])
+    yield versions_of(result["versions"])
