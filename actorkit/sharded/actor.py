@@ -280,8 +280,8 @@ class _Stored(ShardedActor, Generic[S]):
         assert activation.stored is not None
         at_us = due_time_us(name, after, at, activation.home.services.clock.wall_us())
         activation.stored.change_reminder(Reminder(name, at_us, stored_call(call, activation.home.pid, at_us)))
-        if after is not None:
-            activation.stored.warn_if_put_off(name, after.total_seconds())
+        if after is not None and activation.stored.exists:
+            activation.stored.reminders.warn_if_put_off(name, after.total_seconds())
 
     @_UnlessInherited
     def forget(self, name: str) -> None:

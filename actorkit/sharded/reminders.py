@@ -80,15 +80,15 @@ async def ring(actor: Any, name: str, due_us: int, call: bytes) -> str:
     except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
         return f"this version of the program has no command that matches the reminder: {error}"
     try:
-        stored.ringing = name
+        stored.reminders.ringing = name
         await stored.save_reminders()
         is_stored = await cell.shared.lookups_for(reminder.target).has(Settlement(reminder.target, due_us, name))
     except (CallError, JournalError) as error:
         return str(error)
-    if is_stored and stored.ringing != name:
+    if is_stored and stored.reminders.ringing != name:
         return "one of its tasks has just changed the reminder"
-    if name in stored.deferred:
-        stored.change_reminder(stored.deferred[name])
+    if name in stored.reminders.deferred:
+        stored.change_reminder(stored.reminders.deferred[name])
     if not is_stored:
         return ""
     stored.exists = True

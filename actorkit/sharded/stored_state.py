@@ -2,12 +2,13 @@
 
 Between saves a state may hold anything, so only a save can tell that a wrong value is a mistake. The last save has no
 caller to tell. It stores a state that is merely too large, and otherwise the latest state that had no wrong value.
+
+``undo_marks`` keeps those earlier states. ``unsaved_reminders`` keeps the reminders that the next save writes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final, Protocol
@@ -22,17 +23,13 @@ from actorkit.persistence.newer_fields import NewerFields
 from actorkit.persistence.state_records import STATE_MAX_BYTES, StateType
 from actorkit.sharded.keeper import Ticket
 from actorkit.sharded.turn import TurnKind, current_turn, watch_unsent
+from actorkit.sharded.undo_marks import LAST_SAVE_MAX_BYTES, Mark, UndoMarks
+from actorkit.sharded.unsaved_reminders import UnsavedReminders
 from actorkit.sharding.shard import Shard
 
 _log = get_logger("actorkit.sharded")
 _RETRY_S: Final = 0.25
-_UNCHECKED_MAX: Final = 32
-_NODE_UNCHECKED_MAX_BYTES: Final = 32 << 20
-_MARK_OVERHEAD_BYTES: Final = 100
 _SAVE_TIMER: Final = "actorkit.save"
-_LAST_SAVE_MAX_BYTES: Final = 2 * STATE_MAX_BYTES
-_REMINDERS_MAX_BYTES: Final = 400_000
-"""A state and its unsaved reminders must fit into the arguments of one call."""
 _UNKNOWN: Final = b""
 """Stands for a state that cannot be encoded, or for a stored state that is in doubt."""
 
@@ -61,72 +58,48 @@ class _Unawaited:
             self.report(self._what)
 
 
-class UncheckedMarks:
-    """Bounds the memory that the unchecked marks of a node's instances take, by checking the oldest."""
-
-    def __init__(self) -> None:
-        self._sizes: OrderedDict[StoredState, int] = OrderedDict()
-        self._total_bytes = 0
-
-    def add(self, state: StoredState, size_bytes: int) -> None:
-        self._sizes[state] = self._sizes.get(state, 0) + size_bytes
-        self._total_bytes += size_bytes
-        while self._total_bytes > _NODE_UNCHECKED_MAX_BYTES:
-            next(iter(self._sizes)).check_marks()
-
-    def remove(self, state: StoredState) -> None:
-        self._total_bytes -= self._sizes.pop(state, 0)
-
-
 class StoredState:
     """Loads and saves the attribute ``state`` of one instance."""
 
     __slots__ = (
-        *("_instance", "_is_closed", "_is_new", "_keeper", "_lock", "_marked", "_newer_fields", "_saved", "_shard"),
-        *("_tenure", "_ticket", "_type", "_has_commands", "_has_just_deleted", "_is_undone"),
-        *("_savable", "_turn_name", "_max_bytes", "_reminders", "_reminded", "_written", "_deletions", "_must_remove"),
-        *("exists", "ringing", "_unchecked", "deferred"),
+        *("_instance", "_type", "_max_bytes", "_marks", "reminders"),
+        *("_keeper", "_shard", "_tenure", "_ticket", "_lock", "_is_closed", "_is_undone"),
+        *("exists", "_saved", "_newer_fields", "_is_new", "_has_commands"),
+        *("_deletions", "_has_just_deleted", "_must_remove"),
     )
 
     def __init__(self, keeper: type[Any], instance: Instance, shard: Shard) -> None:
-        self._keeper = keeper
-        self._type: StateType = keeper.entity_type
         self._instance = instance
+        self._type: StateType = keeper.entity_type
+        self._max_bytes = STATE_MAX_BYTES
+        self._marks = UndoMarks(instance.home, self._type.state_encoding, TurnKind.STARTED.value)
+        self.reminders = UnsavedReminders(instance.home)
+
+        # The right to write.
+        self._keeper = keeper
         self._shard = shard
         self._tenure = shard.tenure
-        self._lock = asyncio.Lock()
         self._ticket: Ticket | None = None
         """``None`` while the outcome of a write is unknown."""
-        self._newer_fields: NewerFields | None = None
-        self._saved = _UNKNOWN
-        self._marked = _UNKNOWN, 0
-        """The encoded state and the value of ``_reminded`` to which ``undo`` returns."""
-        self._savable = self._marked
-        """The latest mark that the last save could store."""
-        self._unchecked: list[tuple[bytes, int, str]] = []
-        """The marks since the last check, each with the name of the turn before it."""
-        self._turn_name: str = TurnKind.STARTED.value
-        self._max_bytes = STATE_MAX_BYTES
-        self._reminders: dict[int, Reminder] = {}
-        """The unsaved changes to reminders, each under the value that it gave ``_reminded``."""
-        self._reminded = 0
-        """The total size of this instance's changes to reminders. Those up to ``_written`` are done with."""
-        self._written = 0
-        self.ringing: str | None = None
-        """The name of the reminder that is being delivered, until the actor replaces or cancels it."""
-        self.deferred: dict[str, Reminder] = {}
-        """The reminders that ``started`` has set again while their deliveries waited. Each delivery sets its own."""
-        self.exists = False
-        self._deletions = 0
-        self._must_remove = False
-        """True after a deletion with an unknown outcome. The next write repeats it first."""
-        self._is_new = False
-        """True while the journal leaves the state, or a part of it, to the defaults."""
+        self._lock = asyncio.Lock()
         self._is_closed = False
         self._is_undone = False
-        self._has_just_deleted = False
+
+        # What the journal has. A save compares the state with that.
+        self.exists = False
+        self._saved = _UNKNOWN
+        self._newer_fields: NewerFields | None = None
+        self._is_new = False
+        """True while the journal leaves the state, or a part of it, to the defaults."""
         self._has_commands = False
         """True once a command has succeeded. It may have chosen the defaults, which must then be stored too."""
+
+        # Deletions.
+        self._deletions = 0
+        self._has_just_deleted = False
+        """True from a deletion until the next turn. A command that deletes the state has not chosen the defaults."""
+        self._must_remove = False
+        """True after a deletion with an unknown outcome. The next write repeats it first."""
 
     async def load(self) -> Any:
         """Return the state, and shut all earlier instances out."""
@@ -144,7 +117,7 @@ class StoredState:
             state = declared.new_state()
             self._is_new = True
         self._saved = declared.state_encoding.encode(state)
-        self._mark_savable(self._saved)
+        self._marks.add_savable(self._saved, self.reminders.position)
         if len(payload) > STATE_MAX_BYTES:
             self._max_bytes = max(len(self._saved), STATE_MAX_BYTES)
         return state
@@ -157,7 +130,7 @@ class StoredState:
 
     async def save_at_last(self) -> None:
         """Save until it succeeds, or cannot succeed. The cell limits the time."""
-        self._max_bytes = _LAST_SAVE_MAX_BYTES
+        self._max_bytes = LAST_SAVE_MAX_BYTES
         try:
             self._checked(self._encoded())
         except Exception as error:  # noqa: BLE001 - the checks of the user's classes may raise anything
@@ -173,14 +146,14 @@ class StoredState:
     def close(self) -> None:
         """Refuse all further writes, such as those of a task that the instance has left behind."""
         self._is_closed = True
-        self._drop_unchecked()
+        self._marks.drop_unchecked()
 
     # -------------------------------------------------------------------------------------------------------- changes
 
     def is_unsaved(self) -> bool:
         if self._is_closed:
             return False
-        return self._must_remove or bool(self._reminders) or self._is_change(self._encoded())
+        return self._must_remove or bool(self.reminders.changes) or self._is_change(self._encoded())
 
     def _is_change(self, encoded: bytes) -> bool:
         return self._saved == _UNKNOWN or encoded != self._saved or (self._is_new and self._has_commands)
@@ -188,55 +161,21 @@ class StoredState:
     def mark(self, turn_name: str) -> None:
         """Note the state to which ``undo`` returns, before a handler. A write moves the mark when it is asked for."""
         encoded = self._encoded()
-        if self._marked != (encoded, self._reminded):
-            self._marked = encoded, self._reminded
-            self._unchecked.append((encoded, self._reminded, self._turn_name))
+        position = self.reminders.position
+        marks = self._marks
+        if marks.latest != (encoded, position):
             if len(encoded) > self._max_bytes:
-                self._warn(self._too_large(encoded), self._turn_name)
-            self._instance.home.shared.unchecked.add(self, len(encoded) + _MARK_OVERHEAD_BYTES)
-            if len(self._unchecked) >= _UNCHECKED_MAX:
-                self.check_marks()
-        self._turn_name = turn_name
+                marks.warn_unsavable(self._too_large(encoded), marks.turn_name)
+            marks.add(encoded, position)
+        marks.turn_name = turn_name
         self._has_just_deleted = False
-
-    def _mark_savable(self, encoded: bytes) -> None:
-        self._marked = self._savable = encoded, self._reminded
-        self._drop_unchecked()
-
-    def _drop_unchecked(self) -> None:
-        self._unchecked.clear()
-        self._instance.home.shared.unchecked.remove(self)
-
-    def check_marks(self) -> None:
-        """Find the latest savable mark. Decoding costs three encodings, so this is put off while memory allows."""
-        fault: tuple[object, str] | None = None
-        for encoded, reminded, turn_name in reversed(self._unchecked):
-            if not 0 < len(encoded) <= _LAST_SAVE_MAX_BYTES:
-                fault = "the state cannot be encoded, or is too large", turn_name
-                continue
-            try:
-                self._type.state_encoding.decode(encoded)
-            except Exception as error:  # noqa: BLE001 - as above
-                fault = str(error), turn_name
-            else:
-                self._savable = encoded, reminded
-                break
-        self._drop_unchecked()
-        if fault is not None:
-            self._warn(*fault)
-
-    def _warn(self, why: object, turn_name: str) -> None:
-        home = self._instance.home
-        if home.pid.type not in home.shared.warned:
-            home.shared.warned.add(home.pid.type)
-            hint = "Correct that handler or the declared type. If the instance stops now, it can lose changes."
-            _log.warning("sharded.state_unsavable", actor=str(home.pid), after=turn_name, why=str(why), hint=hint)
 
     def growth_error(self) -> ValueTooLarge | None:
         """Return the error for a turn that has enlarged a state which was already stored beyond the limit."""
         if self._max_bytes > STATE_MAX_BYTES:
             encoded = self._encoded()
-            if len(encoded) > max(self._max_bytes, len(self._marked[0])):
+            before, _ = self._marks.latest
+            if len(encoded) > max(self._max_bytes, len(before)):
                 return self._too_large(encoded)
         return None
 
@@ -248,17 +187,18 @@ class StoredState:
         self._is_undone = True
         # A state that was already wrong at the mark stays, because `stopped` may repair it.
         with suppress(Exception):
-            self._return_to(*self._marked)
+            self._return_to(self._marks.latest)
 
     def _fall_back(self, error: Exception) -> None:
-        self.check_marks()
-        self._warn(error, self._turn_name)
+        self._marks.check()
+        self._marks.warn_unsavable(error, self._marks.turn_name)
         _log.error("sharded.changes_lost", actor=str(self._instance.home.pid), why=str(error))
-        self._return_to(*self._savable)
+        self._return_to(self._marks.savable)
 
-    def _return_to(self, encoded: bytes, reminded: int) -> None:
+    def _return_to(self, mark: Mark) -> None:
+        encoded, position = mark
         self._instance.actor.state = self._type.state_encoding.decode(encoded)
-        self._reminders = {end: each for end, each in self._reminders.items() if end <= reminded}
+        self.reminders.undo_after(position)
 
     def _encoded(self) -> bytes:
         if type(getattr(self._instance.actor, "state", None)) is not self._type.state:
@@ -273,43 +213,10 @@ class StoredState:
     def change_reminder(self, change: Reminder) -> None:
         """Set or cancel a reminder with the next save. If the running turn makes none, a timer does."""
         self._check_writer()
-        # Encoding refuses a name that would fail every later save. A time and the framing take at most 20 bytes.
-        end = self._reminded + len(change.name.encode()) + len(change.call) + 20
-        if end - self._written > _REMINDERS_MAX_BYTES:
-            raise ValueTooLarge(
-                f"The unsaved reminders of {self._instance.home.pid} exceed {_REMINDERS_MAX_BYTES:,} bytes. Await "
-                "self.save() between them, or give their commands smaller arguments."
-            )
-        if self._displaces_delivery(change):
-            self.deferred[change.name] = change
-            return
-        self.deferred.pop(change.name, None)
-        if not self._reminders:
-            self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
-        self._reminded = end
-        self._reminders[end] = change
-        if change.name == self.ringing:
-            self.ringing = None
+        self.reminders.add(change, self._save_soon)
 
-    def warn_if_put_off(self, name: str, delay_s: float) -> None:
-        """Warn once if ``started`` sets a reminder of a stored actor for a time by which it may have started again."""
-        home = self._instance.home
-        if home.turn is None or home.turn.kind is not TurnKind.STARTED or not self.exists:
-            return
-        if delay_s > home.type.idle_s and home.pid.type not in home.shared.warned_of_reminders:
-            home.shared.warned_of_reminders.add(home.pid.type)
-            hint = (
-                "Each start replaces this reminder, so it never runs while calls keep starting the actor. Keep its "
-                "time in the state, and pass that as at=. To put it off on purpose, pass at= with a new time."
-            )
-            _log.warning("sharded.reminder_put_off", actor=str(home.pid), reminder=name, hint=hint)
-
-    def _displaces_delivery(self, change: Reminder) -> bool:
-        """A reminder that each start puts off would wake its actor again and again, and never run."""
-        home = self._instance.home
-        if home.turn is None or home.turn.kind is not TurnKind.STARTED or change.at_us <= home.services.clock.wall_us():
-            return False
-        return any(call.handler.name == RING_NAME and call.args[0] == change.name for call in home.waiting_calls())
+    def _save_soon(self) -> None:
+        self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
 
     async def _save_unasked(self) -> None:
         try:
@@ -317,17 +224,17 @@ class StoredState:
         except CallError as error:
             _log.warning("sharded.not_saved", actor=str(self._instance.home.pid), why=str(error))
         finally:
-            if self._reminders or self._must_remove:
+            if self.reminders.changes or self._must_remove:
                 self._instance.timers.once(_SAVE_TIMER, 1, self._save_unasked)
 
     async def save_reminders(self) -> None:
         """Bring the journal's reminders up to date."""
-        if self._reminders or self._must_remove or self._lock.locked():
+        if self.reminders.changes or self._must_remove or self._lock.locked():
             await self._store(only_changes=True)
 
     async def save_after_reminder(self) -> None:
-        if self.ringing is not None:
-            self.change_reminder(Reminder(self.ringing, 0))
+        if self.reminders.ringing is not None:
+            self.change_reminder(Reminder(self.reminders.ringing, 0))
         await self._store(only_changes=True)
 
     # --------------------------------------------------------------------------------------------------------- writes
@@ -384,10 +291,10 @@ class StoredState:
         self._check_writer()
         encoded = self._encoded()
         payload, checked = self._checked(encoded)
-        reminded = self._reminded
+        position = self.reminders.position
         deletions = self._deletions
         # Another task's handler may fail before the write has ended. Its undo must keep what this save acknowledges.
-        self._mark_savable(encoded)
+        self._marks.add_savable(encoded, position)
         async with self._lock:
             if self._must_remove:
                 await self._settle()
@@ -396,14 +303,15 @@ class StoredState:
             if deletions != self._deletions:
                 # This state has been deleted while the save waited.
                 return
-            reminders = [tuple(each) for end, each in self._reminders.items() if end <= reminded]
-            # A cancellation alone must not make an id exist.
-            has_effect = any(call or self.exists for _, _, call in reminders)
-            if not only_changes or has_effect or self._is_change(encoded):
+            reminders = self.reminders.up_to(position)
+            if not only_changes or self._have_effect(reminders) or self._is_change(encoded):
                 await self._write_state(self._type.as_stored(checked, payload, self._newer_fields), reminders)
                 self._saved = encoded
-            self._written = reminded
-            self._reminders = {end: each for end, each in self._reminders.items() if end > reminded}
+            self.reminders.note_saved(position)
+
+    def _have_effect(self, reminders: list[Any]) -> bool:
+        """Return whether changes to reminders need a write. A cancellation alone must not make an id exist."""
+        return any(call or self.exists for _, _, call in reminders)
 
     async def _write_state(self, record: NewEvent, reminders: list[Any]) -> None:
         await self._settle()
@@ -425,7 +333,7 @@ class StoredState:
                 # The reminders may be gone, so no save may bring the state back without them.
                 self._reset()
                 self._must_remove = True
-                self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
+                self._save_soon()
                 raise
             self._reset()
 
@@ -433,11 +341,8 @@ class StoredState:
         self._instance.actor.state = self._type.new_state()
         self._newer_fields = None
         self._saved = self._encoded()
-        self._mark_savable(self._saved)
-        self._reminders = {}
-        self.deferred.clear()
-        self._written = self._reminded
-        self.ringing = None
+        self._marks.add_savable(self._saved, self.reminders.position)
+        self.reminders.clear()
         self._deletions += 1
         self.exists = False
         self._is_new = True

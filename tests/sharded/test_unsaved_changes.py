@@ -101,7 +101,7 @@ async def test_a_tasks_save_does_not_bring_a_deleted_id_back(system):
 
 
 async def test_the_unchecked_states_of_a_node_are_bounded(system, monkeypatch):
-    monkeypatch.setattr("actorkit.sharded.stored_state._NODE_UNCHECKED_MAX_BYTES", 10_000)
+    monkeypatch.setattr("actorkit.sharded.undo_marks._NODE_UNCHECKED_MAX_BYTES", 10_000)
     hooks.update(spoil=set_title(None), grow=set_title(10_000 * "x"))
     room = system.get(Room, "r")
     await room.add_unsaved(1)
