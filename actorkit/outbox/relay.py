@@ -58,6 +58,7 @@ from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminde
 from actorkit.journal.records import POSTED
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.keeper_names import actor_name
 from actorkit.persistence.messages import ACTOR_COMMAND, DELIVERY, RING_NAME, delivered
 from actorkit.persistence.records import (
     StoredReminder,
@@ -546,7 +547,7 @@ class Relay:
     def _call_actor(self, due: Due, reminder: StoredReminder) -> None:
         number, data = due.calls[0]
         keeper = PersistenceId.parse(due.stream)
-        pid = PersistenceId(keeper.type.removesuffix(".state"), keeper.id)
+        pid = PersistenceId(actor_name(keeper.type), keeper.id)
         handler = self._region.actors.handler(pid.type, RING_NAME)
         call: Call[Any] = Call(self._region, pid, handler, (due.name, number, data))
         # By default this is a handler's limit. An earlier retry would queue behind the command, and miss its outcome.

@@ -19,6 +19,7 @@ What that API is built on:
 - ``failures``: the errors of calls, as other nodes receive them. ``records``: a command's stored metadata and outcome.
 - ``decision``: the results of one handler. ``reminders``: their due times.
 - ``housekeeping``: helpers for the commands of built-in entities.
+- ``keeper_names``: the type name under which a sharded actor's state is stored.
 
 The subpackages. Each imports only those below it:
 

@@ -20,6 +20,7 @@ from actorkit.persistence.actor import names_around
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
+from actorkit.persistence.keeper_names import keeper_name
 from actorkit.persistence.kinds import COMMAND
 from actorkit.persistence.messages import ACTOR_COMMAND
 from actorkit.persistence.reminders import set_reminder
@@ -120,7 +121,7 @@ def declare_keeper(actor: type[Any], name: str, state: type[State], version: int
     """Return the keeper class of a sharded actor. It has the actor's Python name and module, for errors and tools."""
     names = {"__module__": actor.__module__, "__qualname__": actor.__qualname__}
     keeper: type[Keeper[Any]] = types.new_class(actor.__name__, (Keeper,), exec_body=lambda body: body.update(names))
-    keeper.entity_type = _KeeperType(keeper, f"{name}.state", state, version, names_around(actor))
+    keeper.entity_type = _KeeperType(keeper, keeper_name(name), state, version, names_around(actor))
     for handler in actor.__sharded_type__.handlers.values():
         if handler.kind is SHARDED_COMMAND:
             keeper.entity_type.actor_commands[ACTOR_COMMAND + handler.name] = replace(handler, kind=COMMAND)

@@ -17,6 +17,7 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Settlement, Store
 from actorkit.persistence.calls import Call, Handler
+from actorkit.persistence.keeper_names import keeper_name
 from actorkit.persistence.messages import ACTOR_COMMAND, RING_NAME, reject_damaged
 from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder, encode_stored_call
 from actorkit.serialization.signatures import Signature
@@ -57,7 +58,7 @@ def stored_call(call: object, actor: PersistenceId, at_us: int) -> bytes:
     if at_us >= 1 << 62:
         raise ValueError(f"The reminder for {call!r} is too far in the future for the journal. Give an earlier time.")
     trace = capture.trace()
-    what = f"{actor.type}.state/{actor.id}", ACTOR_COMMAND + call.handler.name, call.encoded_args
+    what = f"{keeper_name(actor.type)}/{actor.id}", ACTOR_COMMAND + call.handler.name, call.encoded_args
     causes = trace.correlation, trace.causation, trace.trace_parent
     digest = call.handler.signature.digest(call.args)
     return encode_stored_call(
