@@ -89,7 +89,7 @@ class Projections:
             events = journal_from_url(events)
         node: ProjectionHost | None = None
         self._store: Store | None = None
-        """Open for this alone."""
+        """The journal, if this object must open and close it. ``None`` if it belongs to an ``ActorSystem``."""
         if hasattr(events, "read_stream"):
             self._journal = cast("Store", events)
             self._store = self._journal
@@ -98,7 +98,8 @@ class Projections:
             node = cast("ProjectionHost", host)
             self._journal = node.store
         outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
-        # SQLite has one writer, and who comes when is chance where several wait for its lock.
+        # SQLite allows one writer at a time, and serves waiting writers in no fixed order. This lock makes the
+        # projections take turns, so that none of them starves.
         write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
         self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
         self._projectors = {
