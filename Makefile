@@ -40,6 +40,8 @@ PYTEST_ARGS ?=
 ifndef SEED
 SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 endif
+# The duration of `make test-long`, installs included. Its last tests can take two minutes more.
+LONG_MINUTES ?= 55
 COSTS_ARGS ?=
 BENCH_ARGS ?=
 COMPARE_ARGS ?=
@@ -50,7 +52,8 @@ SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
-LONG := test-seeds test-repeats test-system nemesis test-newest test-lowest coverage
+# The parts that install come first, so that a slow install shortens all later parts and starves none.
+LONG := test-newest test-lowest test-repeats test-system nemesis test-seeds
 # The tests that .ci/run leaves to .ci/release. pyproject.toml describes the markers.
 RELEASE_CHECK := (heavy or old_release or mutation)
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
@@ -58,7 +61,7 @@ ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs reference bench bench-release compare plots format lock clean
+.PHONY: help run test test-core test-slow test-long $(LONG) coverage simulate check docs reference bench bench-release compare plots format lock clean
 .PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
 .PHONY: check-source check-mypy check-pyright
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
@@ -80,7 +83,7 @@ help:
 	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
 	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
 	@echo 'make budgets      store these costs as the budgets that the tests enforce'
-	@echo 'make test-long    run the next seven targets'
+	@echo 'make test-long    run a sample of the next six targets (LONG_MINUTES=$(LONG_MINUTES)); alone, each runs whole'
 	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
 	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that the release check leaves out'
 	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
@@ -122,12 +125,12 @@ test-python-$(NEWEST): MORE := --marked=newest_python
 # Hypothesis draws other inputs on each Python, so its tests would be a new search.
 $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated $(MORE_TERMS)' \
-		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(MORE) $(WITH_REPEATS) $(PYTEST_ARGS)
+		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(MORE) $(WITH_REPEATS) $(SAMPLE) $(PYTEST_ARGS)
 
 # The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions and (not slow or even_if_slow)' \
-		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(WITH_REPEATS) $(PYTEST_ARGS)
+		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(WITH_REPEATS) $(SAMPLE) $(PYTEST_ARGS)
 
 test-pythons:
 	$(MAKE) --jobs $(WORKERS) environments
@@ -164,7 +167,7 @@ test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml requirements.lock $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
 		-m 'not long and (not slow or even_if_slow)' \
-		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
+		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(SAMPLE) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs $(COSTS_ARGS)
@@ -172,18 +175,38 @@ costs: $(VENV)/.ready-to-develop
 budgets: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs --write
 
+# test-long sets LONG_END, a Unix time. Each part gets a percentage of the time that is left when its tests start.
+test-newest test-lowest: SHARE := 12
+$(ON_EACH_PYTHON) test-dependencies: SHARE := 4
+test-compiled: SHARE := 8
+test-system nemesis: SHARE := 20
+test-seeds: SHARE := 100
+ifdef LONG_END
+SHARE_S = ($(LONG_END) - $$(date +%s)) * $(SHARE) / 100
+SAMPLE = --sample-until=$$(($$(date +%s) + $(SHARE_S))) --sample-seed=$(SEED) \
+	--sample-command='make $@ SEED=$(SEED)$(if $(REPEATS), REPEATS=1)'
+# The two searches stop by themselves. Each gets whole minutes, and at least one.
+MINUTES = $$(($(SHARE_S) < 60 ? 1 : $(SHARE_S) / 60))
+SYSTEM_MINUTES = $(MINUTES)
+unexport SYSTEM_MINUTES
+# The three databases run side by side. The other long tests of tests/system are in the sample of test-seeds.
+SYSTEM_TESTS := -n 3 tests/system/test_search.py::test_for_a_long_time
+else
+SYSTEM_TESTS := tests/system
+endif
+
 test-long:
-	$(MAKE) --keep-going SEED=$(SEED) $(LONG)
+	$(MAKE) --keep-going SEED=$(SEED) LONG_END=$$(($$(date +%s) + 60 * $(LONG_MINUTES))) $(LONG)
 
 test-seeds: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) --timeout 1200 -m 'long or randomized' \
-		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(SAMPLE) $(PYTEST_ARGS)
 
 test-repeats:
 	$(MAKE) --keep-going REPEATS=1 test-pythons test-compiled
 
 test-system: $(VENV)/.ready-to-develop
-	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long tests/system \
+	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long $(SYSTEM_TESTS) \
 		--sim-seed=$(SEED) $(PYTEST_ARGS)
 
 # Each starts from a new environment with the locked versions, and then changes them.
@@ -198,7 +221,7 @@ test-newest test-lowest: test-%:
 	build/$*/bin/python -m pip install --quiet --disable-pip-version-check $(VERSIONS)
 	@echo 'Versions that differ from $(LOCK):'
 	@build/$*/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
-	build/$*/bin/python $(PYTEST) --timeout 240 -m '$(MARKERS)' $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 build/$*/bin/python $(PYTEST) --timeout 240 -m '$(MARKERS)' $(SAMPLE) $(PYTEST_ARGS)
 
 # Tracing slows the tests down, so they get more time. The report is printed even if a test fails.
 coverage: export COVERAGE_FILE := $(abspath build/coverage/data)

@@ -20,6 +20,7 @@ from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.leases import long_lease
 from tests.support.postgres import PostgresServer, running_server, template_server
+from tests.support.sampling import Sample, SampleSummary
 from tests.support.selection import FastTier, Selection
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
@@ -50,6 +51,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--fast", action="store_true", help="collect only the tests of `make test`")
     parser.addoption("--marked", action="append", metavar="MARKER", help="collect only the tests with such a marker")
     parser.addoption("--repeats", action="store_true", help="let --marked count the markers with repeat=True")
+    parser.addoption("--sample-until", type=float, metavar="UNIX_TIME", help="run only the tests that fit until then")
+    parser.addoption("--sample-seed", type=int, default=1, help="the seed of the order of a sample")
+    parser.addoption("--sample-command", default="make", help="the command of make that repeats a test of the sample")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -60,6 +64,11 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FastTier())
     if config.getoption("marked"):
         config.pluginmanager.register(Selection(config.getoption("marked"), repeats=config.getoption("repeats")))
+    until_s = config.getoption("sample_until")
+    if until_s is not None:
+        config.pluginmanager.register(Sample(until_s, config.getoption("sample_seed")))
+        if not hasattr(config, "workerinput"):
+            config.pluginmanager.register(SampleSummary(config.getoption("sample_command")))
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
