@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from actorkit.persistence.handling.snapshotting import rebuild_snapshot
 from tests.sharding.slow_world import (
     EVENT_S,
     EVENTS,
@@ -56,7 +57,7 @@ def rebuild_beside(rate, *, on_same_node):
             (entity,) = [each for each in system.region.memory.here.values() if each.pid.type == Diary.entity_type.name]
             assert entity.pid.id == id
             began_s = world.loop.now_s
-            entity.rebuild_snapshot(EVENTS)
+            rebuild_snapshot(entity, EVENTS)
             while not system.region.services.snapshots.saved:
                 await asyncio.sleep(0.05)
             return world.loop.now_s - began_s
