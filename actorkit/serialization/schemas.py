@@ -145,6 +145,14 @@ def schema_of(record: type[msgspec.Struct]) -> Schema:
     return SchemaBuilder(record).schema
 
 
+def without_fields(schema: Schema, names: Sequence[str]) -> Schema:
+    """Return the schema that an event had before it got these fields, which contain no record."""
+    event = schema[0]
+    fields = {name: type for name, type in event.fields.items() if name not in names}
+    omitted = {name: default for name, default in event.omitted.items() if name not in names}
+    return structs.replace(event, fields=fields, omitted=omitted), *schema[1:]
+
+
 def encode_schema(schema: Schema) -> str:
     """Return the JSON text that the journal stores for a schema, without ``defaults``, ``added`` and ``closed``."""
     written = [structs.replace(record, defaults={}, added=(), closed=False) for record in schema]

@@ -141,6 +141,9 @@ class Began(_SparseEvent):
     later_rules: int = 0
     """The version of the replay rules, if it is above ``COMMON_RULES``."""
 
+    __later_fields__ = ("later_rules",)
+    """The fields that a program's digest leaves out (``persistence/checks/known_schemas.py``)."""
+
     @property
     def replay_rules(self) -> int:
         return self.later_rules or self.rules
