@@ -32,6 +32,7 @@ TUTORIAL_BLOCKS = re.findall(r"^```python\n(.*?)^```$", TUTORIAL, re.MULTILINE |
 def output_of(block: str, directory: Path) -> dict[str, str]:
     """What a script printed, as ``name: value`` lines."""
     script = directory / "readme.py"
+    is_first = not any(directory.glob("*.db"))
     script.write_text(block)
     environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
     command = [sys.executable, str(script)]
@@ -39,6 +40,8 @@ def output_of(block: str, directory: Path) -> dict[str, str]:
     assert done.returncode == 0, done.stderr
     assert not re.search(r"\b(cluster|leases|remoting)\.", done.stderr), "a process alone has nothing to say of others"
     logged = [line for line in done.stderr.splitlines() if not re.search(r"\[info +\] readmodel\.", line)]
+    if is_first:
+        assert "journal.created" in logged.pop(0)
     assert logged == []
     return dict(line.split(": ", 1) for line in done.stdout.splitlines() if ": " in line)
 

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import HoldRun, Rejected, Retry, Run, StepFailed, Worker, Workers, dependency, logs, step, workflow
-from tests.workflow.kit import assert_names, effects, no_effects, reaches, settings, slow  # noqa: F401
+from tests.workflow.kit import assert_names, effects, no_effects, reaches, settings  # noqa: F401
 
 script = []
 """What the next attempts raise. The last error repeats."""
@@ -153,14 +153,19 @@ async def test_a_rejection_hides_no_other_error_of_its_group(actor_system):
     assert [line["exc_info"] for line in failures(lines)] == [mixed]
 
 
+@step
+async def errors_slow(seconds: float) -> None:
+    await asyncio.sleep(seconds)
+
+
 async def test_the_status_names_a_wait_for_a_slot(actor_system):
     system = await actor_system(settings=settings(functions_max=1))
-    first, second = system.get(slow, "1"), system.get(slow, "2")
-    await first.start("first", 100)
-    await second.start("second", 100)
+    first, second = system.get(errors_slow, "1"), system.get(errors_slow, "2")
+    await first.start(100)
+    await second.start(100)
     await asyncio.sleep(50)
     assert (await first.status()).waiting_for == ()
-    assert_names(*(await second.status()).waiting_for, "functions_max", "slow")
+    assert_names(*(await second.status()).waiting_for, "functions_max", "errors_slow")
     await asyncio.sleep(100)
     assert (await second.status()).waiting_for == ()
 
