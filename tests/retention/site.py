@@ -9,6 +9,7 @@ import asyncpg
 
 from actorkit import ActorSystem, SystemSettings
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.settings import PersistenceSettings
@@ -42,6 +43,8 @@ class Site:
             await store.depart(member.member)
         await store.close()
         self._death, self._dead = None, asyncio.Event()
+        # Without this attribute, a patched save_snapshot would turn the groups off.
+        store.save_snapshots = parts_of(store).snapshot_groups.save_snapshots
         for name in (*_COUNTED, *_OTHER_WRITES):
             self._intercept(store, name, counts=name in _COUNTED)
         self.system = ActorSystem(store, entities=[Notebook], settings=SETTINGS, clock=self.clock, operations="")
