@@ -42,6 +42,7 @@ from actorkit.testing.simulation.node import NodeSettings
 from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import INJECTED_REFUSAL, StoreSettings
+from actorkit.workflow.function.endings import is_defect, leaves
 
 T = TypeVar("T")
 
@@ -245,6 +246,9 @@ class World(Machines):
         if event in _AFTER_FAULTS or (event in _OF_CALLERS and type(error) in _OUTAGES):
             # The program itself is the cause of a deadlock, and of any error in a run without faults.
             return self.did.total() > 0 and "waits in the cycle" not in str(error)
+        if event == "workflow.task_failed" and isinstance(error, BaseException):
+            # A correct function may ignore the rejection or the timeout of a task, such as the loser of a race.
+            return not any(map(is_defect, leaves(error)))
         return event in _EXPECTED
 
 

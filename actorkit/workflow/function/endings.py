@@ -180,6 +180,11 @@ def _rejection_of(error: BaseException) -> Rejected | None:
     return RunCancelled("the run was cancelled") if isinstance(first, CancelledError) else RunCancelled("time was up")
 
 
+def is_defect(error: BaseException) -> bool:
+    """Return whether an error shows a bug. A rejection and a timeout are outcomes that a correct function can have."""
+    return isinstance(error, Exception) and not isinstance(as_rejection(error), Rejected | TimeoutError)
+
+
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """Yield the errors in an exception group, recursively, or else the error itself."""
     if isinstance(error, BaseExceptionGroup):

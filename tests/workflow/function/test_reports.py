@@ -174,3 +174,23 @@ async def test_a_longer_sleep_is_named_with_its_place_and_both_durations(actor_s
     await run.signal(True)
     place = f"{__file__}:{trial.function.__code__.co_firstlineno + 2}"
     assert_names((await reaches(run, "held")).why, "60 s", place, "3600 s")
+
+
+@workflow(name="reports-ignoring")
+async def ignoring(run: Run, has_bug: bool) -> None:
+    async def attempt():
+        if has_bug:
+            raise KeyError("cake")
+        await refuse()
+
+    await asyncio.wait([asyncio.create_task(attempt())])
+
+
+async def test_only_the_bug_of_a_task_is_a_finding_of_a_simulation(simulated_cluster):
+    cluster = await simulated_cluster(ignoring.runs, nodes=1)
+    await cluster.get(ignoring, "rejected")(False)
+    assert cluster.world.findings() == []
+    await cluster.get(ignoring, "bug")(True)
+    [finding] = cluster.world.findings()
+    assert_names(finding, "workflow.task_failed", "KeyError")
+    cluster.allow_errors("workflow.task_failed")
