@@ -55,8 +55,8 @@ x-node: &node
   # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
   volumes:
     - locks:/var/lib/actorkit
-  # Longer than leaving takes at worst.
-  stop_grace_period: 55s
+  # The longest that leaving takes, with a leave delay of 5 s.
+  stop_grace_period: 60s
   healthcheck:
     test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9180/health/ready')"]
     interval: 5s

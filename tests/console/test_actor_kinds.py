@@ -102,6 +102,8 @@ async def test_the_metrics_count_sharded_actors_by_class(system):
         "failures_total": 1,
         "refused_calls_total": 0,
         "stops_total": 1,
+        "followers": 0,
+        "rejoins_total": 0,
     }
     assert [each.labels["reason"] for each in own if "reason" in each.labels] == ["failed"]
 

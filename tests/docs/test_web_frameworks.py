@@ -134,7 +134,8 @@ def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: i
         finally:
             process.kill()
     assert process.returncode == 128 + number
-    assert errors == ""
+    [logged] = errors.splitlines()
+    assert "journal.created" in logged
 
 
 async def test_a_cookie_carries_a_write_token_to_any_worker(tmp_path: Path) -> None:

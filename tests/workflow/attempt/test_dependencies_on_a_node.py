@@ -40,6 +40,7 @@ async def test_a_node_opens_its_own_dependencies_and_closes_them_at_sigterm(tmp_
     try:
         async with asyncio.timeout(100):
             assert b"dependencies-on-a-node" in await node.stdout.readline()
+            assert b"new, empty journal" in await node.stdout.readline()
             async with ActorSystem(journal, owns=False) as client:
                 run = client.get(on_a_node, "r")
                 assert await run() == node.pid
