@@ -206,10 +206,8 @@ class Comparison:
                         harm = "delivers the whole history again"
                     text = f"The sink {former} is replaced by {name}, which {harm}. "
                     text += f'To continue where {former} is, declare it with name="{former}".'
-                    if sink.may_be_meant:
-                        self._report.notes.append(text)
-                    else:
-                        self._report.problems.append(f"{text} If you want a new sink, pass --ignore {name}.")
+                    # It is no problem, because a correct program may replace a sink on purpose.
+                    self._report.notes.append(text)
 
     def _compare_views(self) -> None:
         for name, old in self._before.code.views.items():

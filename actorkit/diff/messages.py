@@ -45,8 +45,6 @@ class DeclaredView(msgspec.Struct, frozen=True):
 class DeclaredSink(msgspec.Struct, frozen=True):
     events: frozenset[str]
     everything: bool
-    may_be_meant: bool
-    """True if it has a ``name=``, or subclasses, which may be all that runs."""
 
 
 class Loaded(msgspec.Struct, frozen=True):

@@ -180,8 +180,7 @@ def _describe_sinks(request: Load, found: Loaded) -> None:
     if module is not None:
         for cls in _subclasses(module.AtLeastOnce):
             events = frozenset(getattr(event, "event_name", event.__name__) for event in cls.handlers)
-            may_be_meant = cls.projection_name != cls.__name__.lower() or bool(cls.__subclasses__())
-            found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything, may_be_meant)
+            found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything)
 
 
 class _Worker:

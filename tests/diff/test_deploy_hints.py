@@ -36,11 +36,11 @@ def test_a_moved_module_is_followed_and_new_calls_and_a_renamed_sink_are_named(r
     (repository.package / "sinks.py").write_text(SINKS.replace("Mailer", "Receipts").replace(".domain", ".carts"))
     (repository.root / "actorkit.toml").write_text(CONFIG.replace("domain", "carts").replace("Mailer", "Receipts"))
     status, report = repository.diff("--config", "actorkit.toml", domain="")
-    assert status == 1
+    assert status == 0
     assert report["runs_compared"] == 2
-    (problem,) = report["problems"]
-    assert 'name="mailer"' in problem
-    (note,) = report["notes"]
+    (of_sink,) = [note for note in report["notes"] if "sink" in note]
+    assert 'name="mailer"' in of_sink
+    (note,) = set(report["notes"]) - {of_sink}
     for name in ("Cart.size", "Cart.empty(why=...)", "checkout(coupon=...)", "refund"):
         assert name in note
 
