@@ -13,9 +13,21 @@ import asyncpg
 import msgspec
 import pytest
 
-from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, query
+from actorkit import (
+    ActorSystem,
+    Event,
+    PersistentActor,
+    Rejected,
+    State,
+    SystemSettings,
+    applies,
+    command,
+    field,
+    query,
+)
 from actorkit.journal.protocols import RefusedCall
 from actorkit.persistence.records import decode_outcome, decode_stored_call
+from actorkit.sharding.settings import ShardingSettings
 from tests.outbox.fruit import Fruit
 from tests.support.postgres import PostgresServer
 
@@ -84,9 +96,14 @@ class Program:
 
 
 @pytest.fixture
-async def program(postgres: PostgresServer) -> AsyncIterator[Program]:
+def settings() -> SystemSettings:
+    return SystemSettings()
+
+
+@pytest.fixture
+async def program(postgres: PostgresServer, settings: SystemSettings) -> AsyncIterator[Program]:
     schema = postgres.new_schema()
-    async with ActorSystem(f"{postgres.url}&schema={schema}", shards=4) as system:
+    async with ActorSystem(f"{postgres.url}&schema={schema}", shards=4, settings=settings) as system:
         connection = await asyncpg.connect(postgres.url, server_settings={"search_path": schema})
         yield Program(system, connection)
         await connection.close()
@@ -163,6 +180,7 @@ async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_u
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("settings", [SystemSettings(sharding=ShardingSettings(due_poll_s=0.1))], ids=["quick poll"])
 async def test_posted_commands_that_misfit_again_when_they_are_retried_are_refused_again(program: Program) -> None:
     store = program.system.store
     for wanted, arguments, type, id in (

@@ -417,6 +417,7 @@ async def test_a_deleted_entity_leaves_the_old_version_too(system, url):
 
 
 @pytest.mark.thorough
+@pytest.mark.usefixtures("quick_checks")
 async def test_verify_names_each_wrong_child_once_and_a_rebuild_repairs_them(system, url):
     await change(system, "a", Filled([Line(sku, 1) for sku in "uvwxyz"]))
     damage = ["DELETE FROM lines_1 WHERE sku = 'u'", "UPDATE lines_1 SET units = 5 WHERE sku = 'x'"]

@@ -114,6 +114,7 @@ async def test_a_dead_letter_neither_blocks_nor_outlives_a_deletion(system, url,
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_checks")
 async def test_a_sink_keeps_an_undelivered_event_of_a_deleted_entity_until_it_is_dropped(system, url):
     class Hook(AtLeastOnce, name="deletions_hook", everything=True):
         @on(Noted)
@@ -159,12 +160,13 @@ async def test_a_sink_that_lags_warns_before_retention_removes_its_events(tmp_pa
     async def has_warned():
         return any(each["event"] == "projection.nears_retention" for each in logs)
 
+    settings = ProjectionSettings(stop_timeout_s=0.1)  # The stop waits for the hanging handler.
     clock = MovableClock()
     clock.skip(days=-0.6 * Slip.__keep__.days)
     async with ActorSystem("memory://", shards=1, entities=[Slip], clock=clock) as system:
         await system.get(Slip, "a").jot()
         with capture_logs() as logs:
-            async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()]):
+            async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()], settings=settings):
                 await until(has_warned)
 
 

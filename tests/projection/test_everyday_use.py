@@ -75,6 +75,7 @@ async def test_a_deleted_row_is_gone_and_a_later_event_begins_anew(url, events_m
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_checks")
 async def test_rebuilding_while_running_works_with_no_events_and_repeatedly(url):
     ledger, ids = Ledger(), list("dbca")
     async with ActorSystem("memory://") as system, Projections(system, url, [Stock, ledger]) as tables:
@@ -103,6 +104,7 @@ async def test_no_event_is_skipped_among_concurrent_writers_and_unhandled_events
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_checks")
 async def test_a_long_error_is_stored_and_a_rebuild_gets_past_its_event(url):
     async with ActorSystem("memory://") as system, Projections(system, url, [Stock]) as tables:
         await system.get(Box, "bad").put(1, "é" * 50_000)

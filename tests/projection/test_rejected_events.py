@@ -87,6 +87,7 @@ async def test_a_timeout_on_a_locked_table_is_no_dead_letter(url, make):
     assert count_letters() == before
 
 
+@pytest.mark.usefixtures("quick_checks")
 async def test_dropping_a_dead_letter_continues_an_ordered_projection(url):
     trail = Trail()
     trail.fails_at = 2

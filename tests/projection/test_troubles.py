@@ -215,6 +215,7 @@ async def until_told(tells: Tells, id: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_checks")
 async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: Path, url: str) -> None:
     class One(Table, name="turns"):
         id: str = key()

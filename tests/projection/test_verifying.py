@@ -62,6 +62,7 @@ async def test_rows_are_compared_by_their_values_and_a_table_that_is_behind_is_n
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_checks")
 async def test_an_entity_is_compared_again_after_a_drop_and_a_rebuild_keeps_its_record(url: str) -> None:
     async def actorkit(*arguments: str) -> str:
         return (await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--database", url])).output

@@ -159,7 +159,7 @@ class PostgresServer:
         for child in children:
             with suppress(psutil.NoSuchProcess):
                 child.kill()
-        psutil.wait_procs(children, timeout=_START_S)
+        block_until(lambda: all(map(_has_ended, children)), within_s=_START_S)
         self.stop()
 
     @contextmanager
@@ -188,6 +188,14 @@ class PostgresServer:
             process.stdin.write(b"stop\n")
             process.stdin.close()
             process.wait(_START_S)
+
+
+def _has_ended(process: psutil.Process) -> bool:
+    """A zombie counts, because it holds no files or memory, and a container's init can take seconds to reap it."""
+    try:
+        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
 
 
 def programs_for(directory: Path, user: str | None) -> Path:
