@@ -460,6 +460,7 @@ def cluster_of(simulated_cluster, prometheus):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_cluster_with_the_default_settings_raises_no_alert_in_a_rolling_deploy(prometheus, cluster_of):
     cluster = await cluster_of(SystemSettings())
     for node in cluster.world.nodes:

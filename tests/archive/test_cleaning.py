@@ -105,6 +105,7 @@ async def test_nothing_grows_when_nothing_lives(store, cold):
 
 @pytest.mark.slow
 @pytest.mark.verifies("P22")
+@pytest.mark.heavy_cases("sqlite-0")
 @pytest.mark.parametrize("seed", slow_after(1, range(2), long_after=1))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):
     """Two runs overlap, and are killed at random writes."""

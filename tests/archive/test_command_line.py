@@ -73,6 +73,7 @@ async def test_stats_counts_only_old_finished_runs_for_retention(url):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_compacting_shrinks_the_database_while_it_is_open(store, url, cold):
     await store.append([some_append(n, bytes(range(250)) * 4) for n in range(4_000)])
     before, full_bytes = await everything(store), sum((await stats(url))["tables"].values())

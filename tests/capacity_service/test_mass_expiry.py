@@ -98,6 +98,7 @@ async def test_overdue_holds_are_freed_together_and_leave_no_reminder(actor_syst
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("1", "2")
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: ActorSystems, seed: int) -> None:
     """Release 0.5 relies on that. Ids are used again here, so an old reminder could end a new hold."""
@@ -142,6 +143,7 @@ async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: A
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 async def test_a_large_slot_is_undone_without_reloading_the_pool(actor_system: ActorSystems) -> None:
     system = await actor_system(Pool)
     pool = await pool_with_holds(system, 600)

@@ -136,6 +136,7 @@ async def test_who_operates_it_has_an_address_of_their_own(tmp_path: Path) -> No
         assert (await running.stop()).status == 0
 
 
+@pytest.mark.heavy
 async def test_names_differ_by_default(tmp_path: Path) -> None:
     names: set[str] = set()
     for _ in range(2):
@@ -147,9 +148,7 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------------- failing to start
 
 
-@pytest.mark.heavy_except(
-    "*-192.0.2.1:8080", "*-journal URL", "*-missing.txt", "*-broken.toml", "*-colour", "*-whole number"
-)
+@pytest.mark.heavy_except("*-192.0.2.1:8080", "*-journal URL", "*-broken.toml")
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
@@ -224,6 +223,7 @@ async def test_a_taken_port_for_other_nodes(tmp_path: Path) -> None:
     assert "in use" in line
 
 
+@pytest.mark.heavy
 async def test_another_number_of_shards_than_the_journal_was_created_with(tmp_path: Path) -> None:
     common = ["--http", "127.0.0.1:0", "--journal", "sqlite:///c.db"]
     async with node(*common, "--shards", "4", cwd=tmp_path) as running:
@@ -243,6 +243,7 @@ async def test_a_file_that_is_no_journal(tmp_path: Path) -> None:
     assert "c.db" in line
 
 
+@pytest.mark.heavy_cases("arguments[12]")
 @pytest.mark.parametrize(
     "arguments", [["nonsense"], ["cluster", "--nodes", "0"], ["cluster", "--nodes", "3", "--base-http", "65534"]]
 )

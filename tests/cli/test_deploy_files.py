@@ -116,7 +116,7 @@ def status_of(url):
 
 
 @pytest.mark.slow
-@pytest.mark.heavy_cases("*-demo")
+@pytest.mark.heavy_cases("*-demo", "kubernetes.yaml-own")
 @pytest.mark.parametrize("application", ["own", "demo"])
 @pytest.mark.parametrize("file", PLATFORMS)
 def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_path):

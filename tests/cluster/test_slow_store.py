@@ -83,6 +83,7 @@ async def sell(world, *, seconds, deadline_s, check):
     assert exclusions(world) == 0
 
 
+@pytest.mark.heavy_cases("15-*")
 @pytest.mark.parametrize("kind", ["slow_store", "erratic_store"])
 @pytest.mark.parametrize("lease_s", [3, pytest.param(15, marks=pytest.mark.thorough)])
 def test_within_the_rule_no_lease_lapses_and_no_call_fails(kind, lease_s, sim_seed):
@@ -128,6 +129,7 @@ async def use_each_feature(system, name, deadline_s):
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("*-3-2")
 @pytest.mark.parametrize("partitions", [1, 2])
 @pytest.mark.parametrize("lease_s", [3, pytest.param(12, marks=pytest.mark.heavy)])
 @pytest.mark.parametrize("kind", ["slow_store", "erratic_store"])

@@ -16,13 +16,14 @@ from actorkit.testing import ActorSystems
 from bench.commands.many_types import HANDLERS, exercise, load_types
 from tests.support.entity_classes import GENERATED
 
-pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(25)]
+pytestmark = pytest.mark.slow
 
 CALLS_IN_A_TURN_MAX = 30_000
 """A call and its share of the work in C take up to about 3 µs, so these take under 0.1 s."""
 READING = ("ast", "dis", "linecache", "actorkit.analysis.statements", "actorkit.analysis.read_values")
 
 
+@pytest.mark.heavy
 def test_a_ready_node_reads_no_code_and_has_no_long_turn(tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoint_rows, "RECORDS_MIN", 1)
     monkeypatch.syspath_prepend(tmp_path)

@@ -84,6 +84,7 @@ def test_a_change_of_owner_costs_nothing_for_each_entity(change):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 @pytest.mark.parametrize("change", [pytest.param(hand_off, marks=pytest.mark.long), crash])
 def test_a_change_of_owner_costs_no_more_after_a_longer_load(change):
     async def scenario(clusters, seconds):

@@ -27,6 +27,7 @@ def repository(tmp_path):
     return repository
 
 
+@pytest.mark.heavy
 def test_a_moved_module_is_followed_and_new_calls_and_a_renamed_sink_are_named(repository):
     domain = SHOP.replace("def empty(self)", "def empty(self, why: str = '')")
     domain = domain.replace("@step", "    @query\n    def size(self) -> int: ...\n\n@step")

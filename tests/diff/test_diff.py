@@ -90,6 +90,7 @@ def test_an_ignored_field_passes_and_a_nested_one_is_named(repository):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("arguments[23]-*")
 @pytest.mark.parametrize(
     ("arguments", "rules", "named"),
     [

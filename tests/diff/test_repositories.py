@@ -94,7 +94,7 @@ def workspace(tmp_path_factory):
     return Workspace(tmp_path_factory.mktemp("workspace"))
 
 
-@pytest.mark.heavy_cases("renamed model")
+@pytest.mark.heavy_cases("renamed model", "data file", "other model", "infinity")
 @pytest.mark.parametrize(
     ("edit", "expected"),
     [

@@ -406,6 +406,7 @@ def test_memory_is_as_the_model(steps: Steps) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("100")
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
 @pytest.mark.randomized
 def test_sqlite_is_as_the_model(streams_cached_max: int) -> None:

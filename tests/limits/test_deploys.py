@@ -159,6 +159,7 @@ async def test_a_step_asks_a_busy_limit_again_and_starts_without_an_absent_one(
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_except("joins and dies")
 @pytest.mark.parametrize("change", ["leaves", "joins", "joins and dies"])
 async def test_a_rate_holds_while_shards_move(simulated_cluster, change):
     declare(Rule(per_second=5))

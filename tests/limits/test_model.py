@@ -329,6 +329,7 @@ async def under_faults(clusters, seed):
 
 
 @pytest.mark.verifies("P20")
+@pytest.mark.heavy_cases("1", "2")
 @pytest.mark.parametrize("seed", slow_after(0, range(200), long_after=4))
 def test_no_permit_leaks_or_doubles_under_generated_faults(seed, sim_seed):
     inside.clear()

@@ -94,6 +94,7 @@ async def steady_churn(run: Run, rounds: int) -> None:
             pass
 
 
+@pytest.mark.heavy_cases("postgresql")
 async def test_holders_and_waiters_outlast_the_removal_of_their_records(journal, monkeypatch):  # noqa: F811
     async def until_counts_are(*expected):
         async with asyncio.timeout(60):

@@ -58,6 +58,7 @@ def test_that_waits_and_ends_the_server(server):
 """
 
 
+@pytest.mark.heavy
 def test_the_summary_and_the_totals_name_the_tests_over_their_limit(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_them.py").write_text(TESTS)

@@ -41,6 +41,7 @@ def test_goes_on():
 """
 
 
+@pytest.mark.heavy
 def test_a_hanging_test_is_ended_and_shows_where_it_waits(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_them.py").write_text(TESTS)

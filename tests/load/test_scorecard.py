@@ -8,7 +8,7 @@ from tests.load.scenarios import DEPLOYS, play
 
 pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(60)]
 
-IN_CI = [("deploy-start-50-changed", 1), ("deploy-stop-70-same", 1)]
+IN_CI = [("deploy-stop-70-same", 1)]
 RUNS = [run for run in product(DEPLOYS, (1, 2, 3)) if run not in IN_CI]
 IN_THE_RELEASE_CHECK = [pytest.param(*run, marks=pytest.mark.heavy) for run in RUNS]
 
@@ -27,6 +27,7 @@ def test_the_nodes_share_a_burst_and_serve_all_of_it():
     assert play("burst", 1)["failed"] == 0
 
 
+@pytest.mark.heavy
 def test_a_costly_entity_leaves_its_node_to_the_others():
     figures = play("jam-costly", 1)
     assert figures["own_failed_percent"] > 25

@@ -285,7 +285,7 @@ async def check_all_are_noticed(new_nodes, database, saboteur, functions, fault)
                 await check_is_noticed(nodes, saboteur, left.pop(), fault)
 
 
-@pytest.mark.cpu_max_s(15)
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("database", "fault"),
     [

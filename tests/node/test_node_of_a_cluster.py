@@ -104,6 +104,7 @@ async def test_systems_without_a_name_are_told_apart(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.short_lease
+@pytest.mark.heavy
 async def test_what_is_done_to_a_copy_of_a_journal_is_not_done_to_the_original_that_is_in_use(tmp_path: Path) -> None:
     async with two(tmp_path) as systems:
         assert [await systems[0].get(Purse, f"p{number}").put(1) for number in range(20)] == [1] * 20

@@ -110,6 +110,7 @@ async def test_an_unexpected_error_is_logged_and_not_shown(tmp_path, monkeypatch
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("local")
 @pytest.mark.parametrize("access", ["local", "token"])
 async def test_the_separate_console_follows_the_same_rule(tmp_path, access):
     async with node(tmp_path) as it:

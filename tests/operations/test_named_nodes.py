@@ -140,6 +140,7 @@ async def test_any_name_can_be_given_in_the_path(tmp_path, drains):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_the_commands_tell_nodes_apart(tmp_path, drains):
     def actorkit(*arguments):
         arguments = [*arguments, "--journal", f"sqlite:///{tmp_path}/notes.db"]

@@ -174,6 +174,7 @@ async def started_elsewhere() -> None:
 """
 
 
+@pytest.mark.heavy_cases("asyncio.run*")
 @pytest.mark.parametrize("runs", ["run(main())", "asyncio.run(main())", "asyncio.run(started_elsewhere())"])
 @pytest.mark.slow
 async def test_draining_ends_the_process_with_status_0(tmp_path: Path, runs: str) -> None:

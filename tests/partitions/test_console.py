@@ -37,6 +37,7 @@ async def bank():
         databases[0].fault = databases[1].fault = ""
 
 
+@pytest.mark.heavy_cases("frozen")
 @pytest.mark.parametrize("fault", ["down", pytest.param("frozen", marks=pytest.mark.slow)])
 async def test_every_page_loads_and_names_the_missing_partition(bank, fault):
     """As in cockroachdb/cockroach#15342, where the page of problems hung on a silent node."""
@@ -59,6 +60,7 @@ async def test_every_page_loads_and_names_the_missing_partition(bank, fault):
     assert (ready.status, list(json.loads(ready.html)["partition_problems"])) == (200, ["1"])
 
 
+@pytest.mark.heavy_cases("frozen")
 @pytest.mark.parametrize("fault", ["down", pytest.param("frozen", marks=pytest.mark.slow)])
 async def test_a_node_still_shows_what_is_wrong_without_home(bank, fault):
     bank.home.fault = fault

@@ -84,6 +84,7 @@ async def test_the_placement_changes_with_the_oldest_release_and_then_stays(star
     assert max(durations_s) < PAUSE_MAX_S
 
 
+@pytest.mark.heavy_except("5-3")
 @pytest.mark.parametrize("version", slow_after(1, [4, 3]))
 @pytest.mark.parametrize("noticed_s", slow_after(1, [5, 0]))
 async def test_a_frozen_partition_does_not_stall_the_change(start, noticed_s, version):

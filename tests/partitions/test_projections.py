@@ -85,6 +85,7 @@ async def test_a_routine_check_reads_only_the_partitions_of_its_own_shards(tmp_p
         assert other in called
 
 
+@pytest.mark.heavy_cases("frozen")
 @pytest.mark.parametrize("fault", ["down", slow("frozen")])
 async def test_only_ordered_projections_stop_and_all_name_the_partition(tmp_path, fault):
     store, (_, database) = journal_of()
@@ -110,6 +111,7 @@ async def test_only_ordered_projections_stop_and_all_name_the_partition(tmp_path
 
 @pytest.mark.slow
 @faults
+@pytest.mark.heavy_cases("frozen")
 async def test_a_new_version_starts_during_an_outage_but_is_shown_only_when_whole(tmp_path, fault):
     """A reader of healthy shards failed to start in https://github.com/vitessio/vitess/issues/15916."""
     store, (_, database) = journal_of()

@@ -109,6 +109,7 @@ async def test_an_old_server_restores_what_a_new_pg_dump_wrote(server_of, tmp_pa
 
 
 @pytest.mark.long_cases("partitioned")
+@pytest.mark.heavy
 @pytest.mark.parametrize("schemas", [("a",), ("a", "b")], ids=["single", "partitioned"])
 async def test_a_node_that_starts_after_a_restore_reports_no_exclusion(postgres, tmp_path, schemas):
     source = await Site.create(postgres, schemas)
@@ -177,6 +178,7 @@ async def test_a_backup_names_what_it_lacks_and_leaves_no_files(postgres, server
     await succeeds("backup", site.url(reader), directory)
 
 
+@pytest.mark.heavy_cases("ALTER*")
 @pytest.mark.parametrize("change", ["DROP SCHEMA a", "ALTER SCHEMA a OWNER TO postgres"])
 async def test_a_restore_names_a_missing_privilege_before_it_writes(postgres, tmp_path, change):
     await site_with_backup(postgres, tmp_path)
@@ -269,6 +271,7 @@ async def test_a_schema_and_a_role_may_have_any_name(postgres, tmp_path):
         assert await write(store, 0, key="new", outcome=b"o") == 2
 
 
+@pytest.mark.heavy_cases("off")
 @pytest.mark.parametrize("conforming", ["on", "off"])
 async def test_quoted_text_that_looks_like_a_dump_is_restored_unchanged(postgres, tmp_path, conforming):
     source = await Site.create(postgres, ("a",))

@@ -80,6 +80,7 @@ async def all_at_once(account: Any, names: tuple[str, ...], meanwhile: Callable[
     return [told(result) for result in await asyncio.gather(*futures)]
 
 
+@pytest.mark.heavy_except("None", "stored_in_doubt")
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_calls_end_as_if_one_came_after_the_other_whatever_becomes_of_their_appends(
     nodes: Nodes, fault: Step | None
@@ -98,6 +99,7 @@ async def test_calls_end_as_if_one_came_after_the_other_whatever_becomes_of_thei
     assert nodes.fatal == []
 
 
+@pytest.mark.heavy_except("*-[03]")
 @pytest.mark.parametrize("lost_after_turns", [0, 1, 2, 3, 5, 8])
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_calls_act_once_and_in_order_also_where_their_shard_is_lost_meanwhile(

@@ -82,6 +82,7 @@ def test_a_filter_agrees_with_a_set(steps, keys_max):
 
 
 @pytest.mark.verifies("P3")
+@pytest.mark.heavy_cases("10000")
 @pytest.mark.parametrize("stored", [1_000, 10_000])
 async def test_the_reads_for_new_keys_after_a_restart_do_not_grow_with_the_stored_keys(nodes, stored):
     system, journal, accounts = await restarted(nodes, stored)

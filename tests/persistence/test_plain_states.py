@@ -103,6 +103,7 @@ async def test_any_other_state_is_replayed_and_its_field_is_named(nodes, draw, n
 
 @pytest.mark.thorough
 @pytest.mark.verifies("P7")
+@pytest.mark.heavy_cases("[6-9]", "1[01]")
 @pytest.mark.parametrize("number", slow_after(12, range(200), long_after=12))
 async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, sim_seed, number):
     rng = random.Random(f"{sim_seed}/{number}")

@@ -130,6 +130,7 @@ async def test_a_snapshot_has_the_replayed_order(nodes):
 KEYS = st.lists(st.sampled_from([0, 1, 300, SIZE - 2, SIZE - 1, SIZE, SIZE + 1]), max_size=4)
 
 
+@pytest.mark.heavy_cases("Store")
 @pytest.mark.parametrize("cls", [Store, ListedStore])
 @settings(max_examples=40)
 @given(st.lists(st.tuples(KEYS, KEYS, st.sampled_from(["commit", "abort", "abort", "reject"])), max_size=8))

@@ -28,6 +28,7 @@ class WithoutGroups(Counting):
         await super().save_snapshot(snapshot, keep=keep)
 
 
+@pytest.mark.heavy_cases("sqlite-*")
 @pytest.mark.parametrize("store", [Counting, WithoutGroups])
 async def test_a_late_snapshot_does_not_undo_a_deletion_by_the_next_owner(url, store):
     slow = store(journal_from_url(url))

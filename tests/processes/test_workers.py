@@ -271,7 +271,7 @@ async def test_a_step_that_outlasts_the_grace_period_resumes_on_the_next_worker(
             assert [each.progress for each in farm.starts("slow")] == [None, "slow is half done"]
 
 
-@pytest.mark.cpu_max_s(15)
+@pytest.mark.heavy
 async def test_the_step_of_a_killed_worker_resumes_from_its_progress(tmp_path, server):
     database = Postgres(server)
 

@@ -126,6 +126,7 @@ async def assert_equals_model(system, tables, model):
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("*-1")
 @pytest.mark.parametrize("seed", slow_after(1, range(12), long_after=2))
 async def test_generated_events_give_the_rows_of_the_model_in_batches_of_any_size(system, url, table_rows, seed):
     rng = random.Random(seed)

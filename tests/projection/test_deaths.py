@@ -52,6 +52,7 @@ async def _live_until(statement: int, system: ActorSystem, url: str, told: Path)
         return died.is_set()
 
 
+@pytest.mark.heavy
 async def test_whichever_statement_is_the_last_one_each_event_counts_once(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(sink, "_STORING_S", 0)
     url, told = f"sqlite:///{tmp_path}/tables.db", tmp_path / "told"

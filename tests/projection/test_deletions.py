@@ -99,6 +99,7 @@ async def test_verify_accepts_that_another_version_has_removed_an_entity_first(s
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite-*")
 @pytest.mark.parametrize("is_dropped", [False, True])
 async def test_a_dead_letter_neither_blocks_nor_outlives_a_deletion(system, url, is_dropped):
     ann = system.get(Notebook, "ann")

@@ -158,6 +158,7 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
 
 @pytest.mark.slow
 @on_sqlite
+@pytest.mark.heavy
 async def test_nodes_with_different_databases_report_it_until_they_use_the_same(nodes, monkeypatch, tmp_path):
     monkeypatch.setattr(projector, "_SPLIT_CHECKS", 1)
     declared = [Occupancy, InOrder(), Sink()]
@@ -273,6 +274,7 @@ async def stall_a_read_of_all_shards(monkeypatch, may_read):
 
 @pytest.mark.slow
 @on_sqlite
+@pytest.mark.heavy_cases("prompt read-*")
 @pytest.mark.parametrize("is_read_slow", [False, True], ids=["prompt read", "read that outlasts the hand-off"])
 async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch, is_read_slow):
     class Before(Table, name="occupancy"):

@@ -25,6 +25,7 @@ async def write(path, *numbers):
             await system.get(Box, "a").put(number)
 
 
+@pytest.mark.heavy_cases("*-5")
 @pytest.mark.parametrize("later", [3, 5])
 async def test_a_restored_journal_stops_the_table_until_it_is_rebuilt(tmp_path, url, later):
     first, restored, items = tmp_path / "first.db", tmp_path / "restored.db", table()

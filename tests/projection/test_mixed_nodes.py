@@ -137,6 +137,7 @@ async def test_a_release_that_opens_its_projections_too_late_reports_the_skipped
         assert await tables.problem(after) == ""
 
 
+@pytest.mark.heavy_cases("sqlite")
 async def test_the_view_comes_back_in_a_rollback_and_switches_again_in_the_next_deploy(nodes):
     await nodes.start("old", Occupancy)
     await nodes.start("new", Wider)

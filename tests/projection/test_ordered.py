@@ -138,6 +138,7 @@ async def test_stamps_grow_across_a_reminder_for_another_entity_after_the_clock_
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_a_failing_event_stops_the_whole_projection_until_it_is_fixed(url):
     trail, settings = Trail(), ProjectionSettings(events_max=5)
     trail.fails_at = 7

@@ -58,6 +58,7 @@ def reports(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_except("produce_error*")
 @pytest.mark.parametrize(
     ("fault", "code", "words"),
     [

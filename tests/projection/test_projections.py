@@ -129,6 +129,7 @@ class Notices(AtLeastOnce):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_others_are_told_at_least_once_in_order_and_from_now_on(tmp_path: Path, url: str) -> None:
     settings = ProjectionSettings(again_s=0.1)
     async with ActorSystem(f"sqlite:///{tmp_path}/sales.db") as system:

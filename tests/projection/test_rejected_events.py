@@ -46,6 +46,7 @@ def count_letters():
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("Inserts-statement*")
 @pytest.mark.parametrize("url", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("trouble", TROUBLES)
 @pytest.mark.parametrize("make", [table, Inserts])
@@ -66,6 +67,7 @@ async def test_a_late_or_slow_rejection_is_a_counted_dead_letter(url, make, trou
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("Inserts-*")
 @pytest.mark.parametrize("url", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("make", [table, Inserts])
 async def test_a_timeout_on_a_locked_table_is_no_dead_letter(url, make):

@@ -107,6 +107,7 @@ async def test_nodes_that_start_together_make_the_tables_together(tmp_path: Path
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("sqlite")
 async def test_what_waited_behind_an_event_counts_once_although_several_nodes_hear_of_it(
     tmp_path: Path, url: str
 ) -> None:
@@ -157,6 +158,7 @@ class Odd(Table, name="odd"):
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("sqlite")
 async def test_a_value_that_the_database_refuses_holds_up_its_entity_alone(tmp_path: Path, url: str) -> None:
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system,
@@ -220,6 +222,7 @@ def test_wrong_tables_are_refused() -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("sqlite")
 async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/pools.db"
 

@@ -86,6 +86,7 @@ class Odd(Table, name="odd_box"):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_one_entity_holds_up_nobody_else_whatever_is_wrong_with_it(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system, Projections(system, url, [Odd]) as boxes:
         for what in ("ratio", "at", "tags", "color", "\0"):
@@ -151,6 +152,7 @@ class Tells(AtLeastOnce, name="tells_of_boxes"):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_nobody_waits_for_a_receiver_that_hangs_but_its_own_entity(tmp_path: Path) -> None:
     hangs = True
 
@@ -267,6 +269,7 @@ async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: P
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_are_fewer(tmp_path: Path) -> None:
     SWITCH["is_broken"] = True
     settings = ProjectionSettings(letters_max=3, again_s=0.1)
@@ -352,6 +355,7 @@ async def test_an_old_release_leaves_to_the_new_one_what_it_does_not_know(tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_another_journal_is_noticed_and_so_is_one_that_has_gone_back(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/one.db") as system, Projections(system, url, [Sum]) as boxes:
         await system.get(Box, "a").put(5)

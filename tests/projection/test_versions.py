@@ -123,6 +123,7 @@ def wrapped(kind):
 
 
 @on_postgres
+@pytest.mark.heavy_cases("array-*", "module-*", "wrapped-*")
 @pytest.mark.parametrize("form", ["plain", "array", "wrapped", "variant", "module", "cast"])
 async def test_an_enum_gains_a_member(system, url, form):
     def version(number, *members):

@@ -65,6 +65,7 @@ async def test_a_cold_start_replays_nothing(url):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("1")
 @pytest.mark.parametrize("partitions", [1, 3])
 async def test_a_cold_start_on_postgresql_replays_nothing(postgres, partitions):
     url = f"{postgres.url}&schema={postgres.new_schema()}"

@@ -233,6 +233,7 @@ async def test_a_slow_reader_learns_of_a_forgotten_deletion_and_a_late_one_canno
 
 
 @pytest.mark.verifies("P6")
+@pytest.mark.heavy_cases("1")
 @pytest.mark.parametrize("seed", slow_after(1, range(2)))
 async def test_no_deleted_entity_comes_back_whatever_a_node_has_missed(simulated_cluster, seed):
     cluster, random = await stocked(simulated_cluster, 3), Random(seed)

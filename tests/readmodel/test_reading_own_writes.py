@@ -287,6 +287,7 @@ async def reads_under_faults(clusters, *, swarm_s=0.0, partitions=1):
 
 @pytest.mark.thorough
 @pytest.mark.verifies("P6")
+@pytest.mark.heavy_cases("1", "2")
 @pytest.mark.parametrize("seed", slow_after(1, range(30), long_after=3))
 def test_no_read_is_stale_under_kills_and_hand_offs(seed):
     clusters = SimulatedClusters(seed)

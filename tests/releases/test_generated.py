@@ -209,7 +209,7 @@ def test_a_release_that_changes_an_event_a_state_and_a_view(tmp_path):
 
 @pytest.mark.thorough
 @pytest.mark.heavy_except(
-    "an added*", "a view in*", "a corrected*", "a renamed state*", "*Actor's added*", "*Actor's new reply*"
+    "an added*", "a view in other units", "a corrected*", "a renamed state*", "*Actor's added*", "*Actor's new reply*"
 )
 @pytest.mark.parametrize("name", CHANGES)
 def test_each_change(tmp_path, name):
@@ -217,6 +217,7 @@ def test_each_change(tmp_path, name):
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("[123]")
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 200))])
 def test_drawn_changes(tmp_path, seed):
     random = Random(seed)

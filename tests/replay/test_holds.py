@@ -42,6 +42,7 @@ def test_the_pools_end_as_if_the_abandoned_bookings_had_never_been_made(atomic):
     assert recompute(stream, capacities, atomic=atomic).pools == recompute(paid, capacities, atomic=atomic).pools
 
 
+@pytest.mark.heavy_cases("single")
 @pytest.mark.parametrize("options", [[], ["--atomic"]], ids=["single", "atomic"])
 async def test_real_bookings_are_confirmed_or_expire_and_a_second_run_agrees(options, tmp_path, monkeypatch):
     monkeypatch.setattr(replay_module, "parse_bookings", lambda lines: arrivals())

@@ -90,6 +90,7 @@ async def test_diff_and_lag_tell_removed_records_from_lost_ones(shop):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("postgresql")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_a_copy_catches_up_with_records_that_were_removed_since_it_began(shop, engine, request, monkeypatch):
     url = f"sqlite:///{shop.directory}/copy.db"

@@ -146,6 +146,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_a_program_without_schedules_loads_them_only_to_serve_those_of_others(tmp_path):
     url, pipe = f"sqlite:///{tmp_path}/journal.db", asyncio.subprocess.PIPE
     start = partial(asyncio.create_subprocess_exec, sys.executable, "-c", PLAIN_PROGRAM, url, stdin=pipe, stdout=pipe)

@@ -220,6 +220,7 @@ def test_objects_get_the_result_of_validate_call_and_are_not_validated_on_arriva
         assert outcome(lambda: sent_and_received(sent), TypeError) == expected  # noqa: B023
 
 
+@pytest.mark.heavy
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(["struct", "dataclass", "typed dict"]), nested(["dataclass"]), nested(["dataclass"]), st.data())
 def test_a_record_is_validated_as_its_fields_are_and_only_once(kind, first, second, data):

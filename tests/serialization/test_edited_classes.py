@@ -289,6 +289,7 @@ EDITS = [*HARMLESS, "remove", "rename", "rename as added", "declared loss"]
 
 @pytest.mark.thorough
 @pytest.mark.verifies("P16")
+@pytest.mark.heavy_except("0-*")
 @pytest.mark.parametrize("place", ["event", "nested in an event", "state", "nested in a state"])
 @pytest.mark.parametrize("round", range(3))
 async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, place, round, sim_seed):

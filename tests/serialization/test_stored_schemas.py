@@ -304,6 +304,7 @@ class Cash(msgspec.Struct, tag=True):
 
 
 @pytest.mark.verifies("P16")
+@pytest.mark.heavy_except("Size-*", "*-itself")
 @pytest.mark.parametrize("within", WITHIN.values(), ids=WITHIN)
 @pytest.mark.parametrize(
     ("stored", "turned"), [(Size, TurnedSize), (Color, TurnedColor), (Access, TurnedAccess), (Place, TurnedPlace)]

@@ -143,6 +143,7 @@ async def follow_through_faults(start, random, faults):
 
 
 @pytest.mark.verifies("P30")
+@pytest.mark.heavy_except("0", "1")
 @pytest.mark.parametrize("seed", slow_after(1, range(6)))
 async def test_the_rule_holds_through_faults(start, sim_seed, seed):
     random = Random(f"{sim_seed}/{seed}")

@@ -292,6 +292,7 @@ async def test_an_instance_goes_on_after_a_save_whose_outcome_is_unknown(start_r
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("1")
 @pytest.mark.parametrize("seed", slow_after(0, range(24), long_after=2))
 async def test_under_faults_no_acknowledged_save_is_lost(start_rooms, seed):
     async def keep_adding(node):

@@ -225,6 +225,7 @@ async def test_events_are_pushed_to_other_nodes_also_after_a_fail_over(simulated
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy_cases("2", "3")
 @pytest.mark.parametrize("sim_seed", slow_after(2, range(12), long_after=4), indirect=True)
 async def test_under_faults_every_reader_sees_exactly_the_acknowledged_events(simulated_cluster, sim_seed):
     cluster = await simulated_cluster(FollowedDiary, nodes=3, swarm_s=15)

@@ -118,6 +118,7 @@ def test_planned_changes_fail_no_call_and_delay_few() -> None:
 # --------------------------------------------------------------------------------------------------------------- rough
 
 
+@pytest.mark.heavy_cases("10")
 @pytest.mark.parametrize("first", slow_after(1, range(0, 40, 10), long_after=2))
 def test_whatever_happens_calls_act_once_in_order_and_end_in_time_and_all_is_well_afterwards(first: int) -> None:
     outcomes: Counter[str] = Counter()

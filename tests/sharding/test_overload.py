@@ -46,6 +46,7 @@ async def make_busy(system):
 
 
 @pytest.mark.verifies("P9")
+@pytest.mark.heavy_cases("price-10", "price-1.5", "price_in_a_transaction-3")
 @pytest.mark.parametrize(
     ("call", "times"),
     [
@@ -274,6 +275,7 @@ def test_a_call_whose_deadline_passes_in_the_socket_of_a_stalled_owner_is_not_ex
     assert (2 in run(story, nodes=2, settings=PATIENT)) == is_executed
 
 
+@pytest.mark.heavy_cases("0.6", "0.2")
 @pytest.mark.parametrize("commit_s", [0.2, *(pytest.param(each, marks=pytest.mark.slow) for each in (0.6, 1.0))])
 @pytest.mark.thorough
 def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
@@ -290,6 +292,7 @@ def test_a_journal_that_has_become_slow_refuses_nothing(commit_s, monkeypatch):
     assert set(names(run(story))) == {"answered"}
 
 
+@pytest.mark.heavy_cases("span_s[02]-0")
 @pytest.mark.parametrize("seed", slow_after(0, range(8), long_after=1))
 @pytest.mark.parametrize("span_s", [(0.8, 1.2), (0.0, 1.0), (0.2, 1.4)])
 @pytest.mark.thorough

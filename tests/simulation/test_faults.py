@@ -71,6 +71,7 @@ def effects_of(kind: str, intensity: float, seed: int) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_except("crash", "partition", "pause", "lost_messages", "write_errors")
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_kind_of_fault_alone_does_something_and_no_harm(kind: str) -> None:
     assert any(effects_of(kind, 1.0, seed) for seed in range(SEEDS))

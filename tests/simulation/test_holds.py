@@ -19,6 +19,7 @@ def test_without_faults_no_request_fails_and_each_hold_is_freed_within_a_second(
 
 
 @pytest.mark.verifies("P14", "P24")
+@pytest.mark.heavy_cases("2")
 @pytest.mark.parametrize("offset", slow_after(0, range(200), long_after=3))
 def test_the_shop_follows_its_model_under_faults(offset, sim_seed):
     _, findings = run_shop(sim_seed + offset, has_faults=True)

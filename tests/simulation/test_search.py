@@ -43,6 +43,7 @@ def test_all_seeds_are_run_once_and_what_they_found_comes_in_their_order(process
     assert sorted(newest) == list(range(10, 101, 10))
 
 
+@pytest.mark.heavy_cases("1")
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest.mark.slow
 def test_an_interrupt_ends_it_soon_with_all_that_was_run(processes: int) -> None:

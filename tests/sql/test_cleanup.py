@@ -30,6 +30,7 @@ async def sql_rounds(run: Run, left: int, is_async: bool) -> None:
 
 
 @pytest.mark.verifies("P26")
+@pytest.mark.heavy_cases("on_postgres-sync", "on_sqlite-async")
 async def test_only_rows_of_ended_histories_leave(shop, monkeypatch):
     monkeypatch.setattr(base, "_BATCH_ROWS", 2)
     store, shop.loses_ack = MemoryJournal(), True

@@ -287,6 +287,7 @@ async def test_a_lower_statement_timeout_stays(on_postgres, configured, used):
         assert await system.get(sql_shows_its_limit, "r")() == used
 
 
+@pytest.mark.heavy_cases("async-SERIALIZABLE", "sync-REPEATABLE READ")
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
 async def test_unrelated_steps_do_not_abort_each_other(tenants, level):
     tenants.sql(f"SET search_path TO acme; {';'.join(CREATE_STATEMENTS)}")

@@ -62,6 +62,7 @@ async def sweep_states(system):
 
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("sweeps_on_demand")
+@pytest.mark.heavy_cases("postgresql")
 async def test_a_sweep_of_many_entities_with_keys_takes_one_read_and_one_commit(journal):
     store = Counting(journal)
     async with ActorSystem(store, shards=4, operations="") as system:

@@ -295,6 +295,10 @@ def test_every_operation_is_in_a_sequence() -> None:
     "a stored actor*",
     "a workflow can*",
     "running and queued*",
+    "a deleted entity needs no archive",
+    "an old pause*",
+    "a request to a held run*",
+    "an entity with only*",
 )
 @pytest.mark.parametrize("name", slow_after(4, ON_SQLITE))
 def test_on_sqlite(name: str) -> None:

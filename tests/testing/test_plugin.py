@@ -68,6 +68,7 @@ def _runner(pytester: pytest.Pytester, *options: str) -> Run:
     return run
 
 
+@pytest.mark.heavy_cases("asyncio_mode=strict")
 def test_async_tests_run_on_virtual_time_whoever_else_runs_async_tests(run: Run) -> None:
     result = run(
         """

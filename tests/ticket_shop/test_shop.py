@@ -81,6 +81,7 @@ async def test_an_order_gets_all_its_seats_or_none(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 async def test_an_order_that_is_cancelled_while_it_pays_is_refunded(shop: Shop, tmp_path: Path) -> None:
     await shop.order("o-1", "A1", card="slow")
     await until(lambda: charges(tmp_path))

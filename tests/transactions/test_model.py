@@ -107,7 +107,7 @@ functions = st.tuples(
 keys = st.none() | st.tuples(st.sampled_from(["k1", "k2"]), st.sampled_from("ab"))
 
 
-@pytest.mark.cpu_max_s(15)
+@pytest.mark.heavy
 @given(st.lists(st.tuples(functions, keys) | st.integers(0, 5) | st.none(), max_size=12))
 def test_a_function_of_transact_behaves_as_if_it_ran_alone_and_once_for_its_key(script):
     systems = ActorSystems()

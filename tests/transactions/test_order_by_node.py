@@ -65,6 +65,7 @@ async def test_beside_an_earlier_release_the_order_is_that_of_the_names(simulate
 
 
 @pytest.mark.verifies("P24")
+@pytest.mark.heavy_except("0")
 @pytest.mark.parametrize("seed", slow_after(1, range(3)))
 async def test_large_and_small_transactions_on_the_same_entities_all_commit_while_a_node_leaves(
     simulated_cluster, seed

@@ -164,6 +164,7 @@ async def stop_at(cents, journal, url, settings=SMALL):
         return await ask(tables, EVENTS), ledger
 
 
+@pytest.mark.heavy_cases("sqlite")
 async def test_a_failing_event_holds_back_its_whole_transaction(scribe, journal, url):
     first, second, third = await overlap(scribe)
     assert (await stop_at(-13, journal, url, ProjectionSettings()))[0] == first
@@ -171,6 +172,7 @@ async def test_a_failing_event_holds_back_its_whole_transaction(scribe, journal,
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_dropping_an_event_drops_its_transaction_and_a_rebuild_tries_again(scribe, journal, url):
     first, second, third = await overlap(scribe)
     _, failing = await stop_at(-13, journal, url)

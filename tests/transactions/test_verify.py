@@ -168,6 +168,7 @@ async def test_an_expired_record_does_not_hide_a_lost_promise(scribe, journal, l
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("sqlite")
 async def test_a_journal_in_use_passes_with_rejections_retention_and_an_archive(journal, tmp_path):
     chance, clock, stopped = random.Random(1), MovableClock(), False
 

@@ -115,6 +115,7 @@ async def compare(systems, model, operations):
         assert describe_round_trip_loss(state, encode_state(state)) is None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "examples", [pytest.param(40, marks=pytest.mark.slow), pytest.param(2_000, marks=pytest.mark.long)]
 )

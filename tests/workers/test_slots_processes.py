@@ -64,6 +64,7 @@ async def test_nothing_of_a_stopped_step_keeps_running(call, kill_after_s):
         assert await Watched(slots, steps.slot_awaits).stopped(), "while it waits for the new process"
 
 
+@pytest.mark.heavy
 async def test_the_time_limit_spares_dependencies_and_stops_a_step_that_holds_the_gil():
     """https://github.com/celery/billiard/pull/204"""
     async with processes() as slots:
@@ -128,6 +129,7 @@ async def test_signals_for_the_whole_service_do_not_end_a_step():
         await attempt.result()
 
 
+@pytest.mark.heavy_cases("19")
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
 async def test_an_idle_slot_that_is_frozen_or_dead_costs_no_attempt(number):
     """https://github.com/celery/celery/issues/4185"""

@@ -66,6 +66,7 @@ async def exit_status(process):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("node")
 @pytest.mark.parametrize("command", ["worker", "node"])
 async def test_ctrl_c_lets_a_step_finish(command):
     """https://github.com/celery/celery/issues/3631"""
@@ -122,6 +123,7 @@ if CONDITION:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("True-*")
 @pytest.mark.parametrize(("condition", "printed"), [("__name__ == '__main__'", "slot 0"), ("True", "starts a Worker")])
 def test_a_script_serves_its_own_steps(condition, printed):
     Path("script.py").write_text(SCRIPT.replace("CONDITION", condition))

@@ -178,6 +178,7 @@ async def interrupted_trip(url, kind):
 
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # The discarded replay fails before `run.do`.
+@pytest.mark.heavy_cases("undo", "start")
 @pytest.mark.parametrize("kind", ["transaction", "undo", "start", "corrected"])
 async def test_a_replay_takes_the_first_path_and_shows_no_other(tmp_path, monkeypatch, kind):
     url = f"sqlite:///{tmp_path}/runs.db"

@@ -214,6 +214,7 @@ async def test_tables_ask_the_password_function_for_each_connection(postgres):
         await tables.engine.dispose()
 
 
+@pytest.mark.heavy_except("direct")
 async def test_a_slow_query_on_tables_outlasts_the_time_limit_for_answers(url):
     engine = create_engine(url, settings=PostgresSettings(answer_timeout_s=2))
     async with engine.begin() as db:

@@ -74,6 +74,7 @@ def test_the_stored_digest_never_changes():
 
 
 @pytest.mark.thorough
+@pytest.mark.heavy
 @settings(max_examples=12, deadline=None)
 @given(st.randoms(use_true_random=True), st.integers(1, 4), st.integers(1, 9))
 def test_a_search_gives_what_filtering_every_run_gives(random, index_page, limit):

@@ -88,6 +88,7 @@ async def test_what_a_batch_failed_with_counts_also_when_nobody_waits_for_it_any
     assert not journal._database._writer.connection.in_doubt
 
 
+@pytest.mark.heavy_except("*Traceback*")
 @pytest.mark.parametrize(
     "nonsense", [r"b'\xff' * 100", r"b'\0\0\0\4none' * 10", "b'Traceback (most recent call last)'"]
 )

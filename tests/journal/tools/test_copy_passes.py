@@ -151,6 +151,7 @@ async def test_a_store_that_cannot_delete_rows_gets_all_tables_in_the_last_pass(
     assert len(execute(shop.directory / "copy.db", "SELECT * FROM run")) == 2
 
 
+@pytest.mark.heavy_cases("1")
 @pytest.mark.parametrize("partitions", [0, slow(1), slow(3)])
 async def test_every_table_follows_its_changes_across_pages_and_partitions(shop, copy, request, partitions):
     """The names sort differently by bytes and by collation, as in Vitess issue 12859."""

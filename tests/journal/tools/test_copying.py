@@ -77,6 +77,7 @@ async def same_logs(store: KeptStore, copy: KeptStore) -> bool:
     return logs[0] == logs[1]
 
 
+@pytest.mark.heavy_except("from SQLite-compared*", "from PostgreSQL-copied 1064")
 @pytest.mark.parametrize("moment", ["copied 1064", "copied 4000", "compared 2000"])
 @pytest.mark.slow
 async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
@@ -99,6 +100,7 @@ async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("from SQLite")
 async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
     source: KeptStore, urls: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,6 +130,7 @@ async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
 
 
 @pytest.mark.slow
+@pytest.mark.heavy_cases("from SQLite")
 async def test_who_writes_while_it_is_copied_is_noticed(source: KeptStore, urls: tuple[str, str]) -> None:
     copy = store_at(urls[1])
     starting: list[asyncio.Task[object]] = []
