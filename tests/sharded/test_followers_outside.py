@@ -59,7 +59,6 @@ async def test_a_thread_cannot_publish():
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.heavy
 async def test_an_owner_of_0_7_0_is_named_and_gets_no_new_message(tmp_path):
     async def first(id):
         async with aclosing(system.get(Newsroom, id).news.options(deadline_s=60).follow()) as updates:
