@@ -73,6 +73,8 @@ class Counting(ForwardingStore):
         name = method.rpartition(".")[2]
         if name == "load_snapshots" and args[0].startswith("actorkit.views"):
             name = "load a checkpoint"
+        if name == "save_snapshot" and args[0].stream.startswith("actorkit.views"):
+            name = "save a checkpoint"
         self.calls[name] += 1
         if name == "find_keys":
             self.looked_up += len(args[0])
@@ -103,6 +105,9 @@ async def check_a_restart(store, entities):
     async with node(writing) as system:
         await for_all(system, entities, lambda diary: diary.note.options(idempotency_key="old")(100))
         await for_all(system, entities, lambda diary: diary.note(5))
+        # A stop waits only 2 s for snapshots, which a busy machine can exceed.
+        await until(lambda: system.snapshots.is_idle, within_s=120)
+        assert system.snapshots.saved == entities
     assert writing.calls["save_snapshot"] == 0
     assert writing.calls["save_snapshots"] <= 10 + entities // 100
 
@@ -111,7 +116,8 @@ async def check_a_restart(store, entities):
         await system.served()
         reading.calls.clear()
         assert await for_all(system, entities, lambda diary: diary.content()) == [(105, [])] * entities
-        assert system.counters.events_replayed == 6 * entities, "the snapshot, and five events"
+        replayed = system.counters.events_replayed
+        assert replayed == 6 * entities, f"{replayed} records, instead of each snapshot and five events"
         assert reading.calls["read_starts"] + reading.calls["read_tails"] <= 10 + entities // 40, reading.calls
         assert reading.calls["load_snapshots"] <= 36, f"more than the audit's sample: {reading.calls}"
 
