@@ -22,7 +22,8 @@ async def fill(system, numbers):
 
 @pytest.mark.verifies("P3")
 async def test_new_keys_need_no_read_and_archived_ones_are_found(url, cold, small_segments, monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.handling.key_reads._PAGE_KEYS", 32)
+    monkeypatch.setattr("actorkit.persistence.handling.key_reads._PAGE_KEYS", 1)
+    monkeypatch.setattr("actorkit.persistence.handling.key_reads._BUSY_KEYS", 32)
     async with ActorSystem(url, shards=SHARDS) as system:
         await fill(system, range(40))
     async with opened(url) as store:

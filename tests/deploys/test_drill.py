@@ -78,7 +78,7 @@ async def test_real_nodes_on_postgresql(postgres):
 MUTATIONS = {
     "steps get no grace period": (Grace, "is_over", True, 2, "repeated.*'invoice'"),
     "a sink does not finish its deliveries": (SinkProjector, "_holds", False, 2, "repeated.*mail to"),
-    "late steps take no new turn": (step_dispatcher, "is_late", False, 1, "the rate is exceeded"),
+    "late steps take no new turn": (step_dispatcher, "waits_for_turn", False, 1, "the rate is exceeded"),
 }
 
 

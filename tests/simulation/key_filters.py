@@ -87,7 +87,7 @@ class KeyRun:
             self.did["gave up"] += 1
             give_up(key_filter)
 
-        with patch.object(key_reads, "_PAGE_KEYS", 32 * 12), patch.object(KeyFilter, "give_up", counted):
+        with patch.multiple(key_reads, _PAGE_KEYS=12, _BUSY_KEYS=384), patch.object(KeyFilter, "give_up", counted):
             self.world.run(self._story)
         if problems := self.world.findings():
             self.findings["run"] = "; ".join(problems)
@@ -188,7 +188,11 @@ def _a_loaded_filter_answers_every_call() -> Any:
 
 def _one_page_is_loaded() -> Any:
     add = KeyLoader._add
-    return patch.object(KeyLoader, "_add", lambda self, *given: add(self, *given[:-1], given[-1]._replace(next=None)))
+
+    def added(self: KeyLoader, key_filter: KeyFilter, cursor: Any, page: Any, time_slice: Any) -> Any:
+        return add(self, key_filter, cursor, page._replace(next=None), time_slice)
+
+    return patch.object(KeyLoader, "_add", added)
 
 
 def _a_full_filter_is_kept() -> Any:
