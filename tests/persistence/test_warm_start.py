@@ -47,7 +47,7 @@ async def test_a_dropped_group_of_snapshots_is_noticed():
             if self.groups != 2:
                 await super().save_snapshots(snapshots, keep=keep)
 
-    with pytest.raises(AssertionError, match="the snapshot, and five events"):
+    with pytest.raises(AssertionError, match="instead of each snapshot"):
         await check_a_restart(Dropping(), 1_000)
 
 
