@@ -166,13 +166,20 @@ async def test_a_leaving_node_gives_its_sinks_their_time_beside_the_warm_up(jour
             assert not owner.region.served_shards
 
 
-async def test_a_call_that_fails_during_the_stop_is_not_skipped(system, database):
+async def test_a_call_that_fails_during_the_stop_is_not_skipped(system, database, monkeypatch):
     """https://github.com/JasperFx/marten/issues/1845"""
+    stopping = asyncio.Event()
+    close = sink.SinkProjector.close
+
+    async def noted_close(projector):
+        stopping.set()
+        await close(projector)
 
     async def fail(id, number):
-        await asyncio.sleep(0.2)
+        await stopping.wait()
         raise ConnectionError
 
+    monkeypatch.setattr(sink.SinkProjector, "close", noted_close)
     mails = Mails(fail)
     await put(system, "a", [0, 1])
     async with Projections(system, database, [mails]):
