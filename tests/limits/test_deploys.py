@@ -70,6 +70,21 @@ async def test_the_wait_for_a_new_turn_lets_no_permit_expire(actor_system):
     assert len(usage.order) == 60
 
 
+def refuse_first_turn(monkeypatch, error):
+    """Fail the first request for a new turn. Return the list that collects the permit of each request."""
+    reschedule = Permit.reschedule
+    requests = []
+
+    def refusing(permit, *arguments):
+        requests.append(permit)
+        if len(requests) == 1:
+            raise error
+        return reschedule(permit, *arguments)
+
+    monkeypatch.setattr(Permit, "reschedule", refusing)
+    return requests
+
+
 @workflow
 async def lim_in_order(run: Run) -> None:
     async with gpu(run):
@@ -78,20 +93,17 @@ async def lim_in_order(run: Run) -> None:
 
 @pytest.mark.thorough
 async def test_the_late_steps_of_a_block_keep_their_order(actor_system, monkeypatch):
-    def refuse_once(*_):
-        monkeypatch.undo()
-        raise Overloaded("a queue", limit=1)
-
     declare(Rule(per_second=1))
     system = await actor_system(shards=1)
     await system.get(lim_blocker, "b").start(20)
     for id in "abcd":
         await system.get(lim_in_order, id).start()
-    monkeypatch.setattr(Permit, "reschedule", refuse_once)
+    requests = refuse_first_turn(monkeypatch, Overloaded("a queue", limit=1))
     system = await restarted(actor_system, system, shards=1)
     for id in "abcd":
         await system.get(lim_in_order, id).result()
         assert [name for name in usage.order if name[0] == id] == [f"{id}{number}" for number in range(8)]
+    assert len(requests) > 1
 
 
 @workflow
@@ -132,29 +144,26 @@ async def test_a_run_that_waits_for_its_new_turn_can_be_cancelled(actor_system):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("rule", "error", "warnings"),
+    ("rule", "error", "asks", "warnings"),
     [
-        (Rule(per_second=1), Overloaded("a queue", limit=1), 0),
-        (Rule(per_second=1), Unavailable("the limit", "no such command"), 1),
-        (Rule(at_once=1), Unavailable("the limit", "no such command"), 0),
+        (Rule(per_second=1), Overloaded("a queue", limit=1), 2, 0),
+        (Rule(per_second=1), Unavailable("the limit", "no such command"), 1, 1),
+        (Rule(at_once=1), Unavailable("the limit", "no such command"), 1, 0),
     ],
 )
 async def test_a_step_asks_a_busy_limit_again_and_starts_without_an_absent_one(
-    actor_system, monkeypatch, rule, error, warnings
+    actor_system, monkeypatch, rule, error, asks, warnings
 ):
-    def refuse_once(*_):
-        monkeypatch.undo()
-        raise error
-
     declare(rule)
     system = await actor_system()
     await system.get(lim_two_stages, "r").start(1)
     await until(lambda: usage.order)
-    monkeypatch.setattr(Permit, "reschedule", refuse_once)
+    requests = refuse_first_turn(monkeypatch, error)
     with capture_logs() as logged:
         system = await restarted(actor_system, system)
         await system.get(lim_two_stages, "r").result()
     assert usage.order == ["first", "second"]
+    assert len(requests) == asks
     assert [line["event"] for line in logged].count("workflow.rate_unchecked") == warnings
 
 
