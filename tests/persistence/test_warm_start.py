@@ -152,6 +152,7 @@ async def test_a_store_without_the_shared_write_gets_no_more_snapshots_than_the_
 async def test_the_shared_write_and_read_bypass_no_override():
     class Reversing(MemoryJournal):
         async def save_snapshot(self, snapshot, *, keep):
+            saved.append(snapshot.stream)
             await super().save_snapshot(reversed_snapshot(snapshot), keep=keep)
 
         async def load_snapshots(self, stream, **limits):
@@ -160,9 +161,11 @@ async def test_the_shared_write_and_read_bypass_no_override():
     def reversed_snapshot(snapshot):
         return StoredSnapshot(snapshot.stream, snapshot.sequence, snapshot.time_us, snapshot.payload[::-1])
 
+    saved = []
     store = Reversing()
     async with node(store) as system:
         await system.get(Diary, "0").note(1_000)
+    assert "tests.warm.diary/0" in saved
     async with node(store) as system:
         assert await system.get(Diary, "0").content() == (1_000, [])
         assert system.counters.events_replayed == 1
@@ -178,10 +181,11 @@ async def test_a_type_whose_snapshots_are_rebuilt_gets_no_early_ones(monkeypatch
 # -------------------------------------------------------------------------------------------------------- the queue
 
 
-async def test_the_waiting_snapshots_are_bounded_by_their_size(monkeypatch):
-    monkeypatch.setattr(snapshot_queue, "_WAITING_MAX_BYTES", 10_000)
+@pytest.mark.parametrize(("max_bytes", "max_waiting"), [(10_000, 100), (1_000_000, 10)], ids=["size", "number"])
+async def test_the_waiting_snapshots_are_bounded(monkeypatch, max_bytes, max_waiting):
+    monkeypatch.setattr(snapshot_queue, "_WAITING_MAX_BYTES", max_bytes)
     store = Counting(MemoryJournal())
-    async with node(store) as system:
+    async with node(store, snapshots_max_waiting=max_waiting) as system:
         store.may_save.clear()
         await system.get(Diary, "first").note(100)
         await for_all(system, 30, lambda diary: diary.note(100, "x" * 900))
