@@ -50,8 +50,12 @@ class ShardedType:
         """The name of each query's ``left`` hook."""
         for base in reversed(cls.__mro__):
             for method, member in vars(base).items():
-                if inspect.isfunction(member):
-                    for query in vars(member).get("__left_of__", ()):
+                function = member
+                if isinstance(member, HandlerDeclaration):
+                    # A hook below ``@command`` must be refused, not overlooked.
+                    function = member.function
+                if inspect.isfunction(function):
+                    for query in vars(function).get("__left_of__", ()):
                         self._add_left_hook(query, method)
 
     def _add_left_hook(self, query: str, method: str) -> None:

@@ -292,3 +292,16 @@ def test_a_misplaced_left_hook_is_refused():
 
             @watch.left
             def leave(self) -> None: ...
+
+
+@pytest.mark.parametrize("declare", [command, query])
+def test_a_left_hook_that_is_also_a_handler_is_refused(declare):
+    with pytest.raises(DeclarationError, match="Keep it a plain method"):
+
+        class Both(ShardedActor):
+            @query
+            def watch(self, name: str) -> None: ...
+
+            @declare
+            @watch.left
+            def leave(self, name: str) -> None: ...
