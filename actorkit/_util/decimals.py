@@ -40,7 +40,7 @@ _HINT: Final = (
 
 
 def inherit(creators: Context) -> None:
-    """Give a new thread its creator's context, unless the program has changed only ``DefaultContext``."""
+    """Give a new thread or run its creator's context, unless the program has changed only ``DefaultContext``."""
     unchanged = _arithmetic(_UNCHANGED)
     if _arithmetic(creators) != unchanged or _arithmetic(DefaultContext) == unchanged:
         setcontext(creators)

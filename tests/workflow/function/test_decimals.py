@@ -2,6 +2,8 @@
 
 import decimal
 
+import pytest
+
 from actorkit import Run, workflow
 
 
@@ -17,3 +19,11 @@ async def test_neither_a_caller_nor_another_run_changes_the_rounding(actor_syste
         system = await actor_system()
     with decimal.localcontext(rounding=decimal.ROUND_FLOOR):
         assert [await system.get(invoice, id)() for id in "ab"] == ["2.67", "2.67"]
+
+
+@pytest.mark.parametrize(("nodes", "cents"), [(decimal.ROUND_HALF_EVEN, "2.67"), (decimal.ROUND_DOWN, "2.66")])
+async def test_the_default_context_applies_unless_the_node_has_a_changed_one(actor_system, monkeypatch, nodes, cents):
+    with decimal.localcontext(decimal.Context(rounding=nodes)):
+        system = await actor_system()
+    monkeypatch.setattr(decimal.DefaultContext, "rounding", decimal.ROUND_HALF_UP)
+    assert await system.get(invoice, "r")() == cents
