@@ -221,7 +221,7 @@ class StepDispatcher:
         if activity is None:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
-        if execution.waits or execution.loop.timers or self.has_followed or self.delayed:
+        if execution.waits or execution.loop.timers or execution.loop.spared or self.has_followed or self.delayed:
             activity = msgspec.structs.replace(activity, waiting_for=self.waiting.describe(execution))
         if len(self.open) > self.running + self.remote and not (self.is_paused or self.is_halted):
             activity = msgspec.structs.replace(activity, waiting_for=(*activity.waiting_for, *self._slot_waits()))

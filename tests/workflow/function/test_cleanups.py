@@ -7,6 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, RunCancelled, RunTerminated, step, workflow
+from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, slow, take_back
 
 __all__ = ["no_effects"]
@@ -172,6 +173,17 @@ async def test_a_replay_spares_the_cleanup_too(actor_system):
     system = await restarted(actor_system, system)
     await reaches(system.get(crawl, "r"), "refused")
     assert effects == ["released"]
+
+
+async def test_the_status_names_a_cleanup_that_awaits_only_a_step(actor_system):
+    run = (await actor_system()).get(crawl, "r")
+    await cancelled_twice(run, "in_finally")
+
+    async def waiting_for():
+        return (await run.status()).waiting_for
+
+    [shown] = await until(waiting_for, within_s=10)
+    assert "cleanup" in shown
 
 
 async def test_a_second_replace_lets_the_cleanup_end(actor_system):
