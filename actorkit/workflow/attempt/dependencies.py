@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar, cast, overload
 from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.logs import get_logger
+from actorkit.process import is_shutdown
 from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent
@@ -260,6 +261,8 @@ class Dependencies:
                     raise
                 raise RuntimeError(f"The dependency {dependency.name} raised CancelledError.") from error
             except SystemExit as error:
+                if is_shutdown(error):
+                    raise
                 raise RuntimeError(f"The dependency {dependency.name} raised {error_text(error)}") from error
             except ConfigurationError as error:
                 # For example a wrong URL. When a step itself raises this class, it may only mean that something is not

@@ -137,6 +137,35 @@ def test_a_signal_handler_that_interrupts_a_step_still_ends_the_process(tmp_path
     assert ended.returncode == 3, ended.stderr
 
 
+OPENING_PROGRAM = """
+import asyncio, signal, sys
+import actorkit
+
+@actorkit.dependency
+async def model() -> str:
+    signal.raise_signal(signal.SIGTERM)
+    return "loaded"
+
+@actorkit.step(attempts=1)
+async def predict() -> str:
+    return await model.get()
+
+async def main():
+    async with actorkit.ActorSystem(shards=1, operations="") as system:
+        await system.get(predict, "j")()
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_signal_handler_that_interrupts_a_dependency_still_ends_the_process(tmp_path):
+    (tmp_path / "program.py").write_text(OPENING_PROGRAM)
+    ended = subprocess.run([sys.executable, "program.py"], cwd=tmp_path, capture_output=True, text=True, timeout=100)
+    assert ended.returncode == 3, ended.stderr
+
+
 @each_kind
 async def test_a_group_of_rejections_is_its_first_rejection(actor_system, kind):
     group = ExceptionGroup("", [ExceptionGroup("", [Rejected("lamp")]), Rejected("desk")])
