@@ -204,6 +204,28 @@ async def test_only_the_call_that_outlasts_the_grace_period_is_repeated(system, 
     assert mails.sent == {"slow": [0, 0, 1], "quick": [0]}
 
 
+async def fail_to_connect(id, number):
+    raise ConnectionError
+
+
+async def test_behind_a_letter_only_the_call_that_outlasts_the_grace_period_is_repeated(system, database):
+    async def hang_at_the_second(id, number):
+        if number == 1:
+            await asyncio.Event().wait()
+
+    mails = Mails(fail_to_connect)
+    await put(system, "a", range(3))
+    async with Projections(system, database, [mails]) as sinks:
+        await sinks.caught_up(mails, deadline_s=PATIENCE_S)
+    mails.wait = hang_at_the_second
+    async with Projections(system, database, [mails], settings=ProjectionSettings(stop_timeout_s=0.1)):
+        await until(lambda: 1 in mails.sent["a"])
+    mails.wait = taking(0)
+    async with Projections(system, database, [mails]) as sinks:
+        await sinks.reached(mails, "a", deadline_s=PATIENCE_S)
+    assert mails.sent == {"a": [0, 1, 1, 2]}
+
+
 @pytest.mark.heavy_except("0")
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_rolling_restart_under_load_delivers_each_event_once_and_in_order(journal, database, seed):

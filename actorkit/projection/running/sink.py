@@ -84,6 +84,8 @@ class SinkProjector(Projector):
         self._halts: dict[int, _Halt] = {}
         self._is_closing = False
         self._has_more_letters = False
+        self._letter_calls: dict[asyncio.Timeout, int] = {}
+        """The shard of each running call behind a letter, by the limit that cancels the call."""
 
     def start(self) -> None:
         self._now_s = asyncio.get_running_loop().time
@@ -116,6 +118,9 @@ class SinkProjector(Projector):
             halt.is_overdue = True
             why = "deliveries were not finished and stored in time, and may be repeated. Raise stop_timeout_s"
             _log.warning("projection.grace_over", projection=self._output.name, shard=shard, why=why)
+            for limit, number in self._letter_calls.items():
+                if number == shard:
+                    limit.reschedule(now_s)
         return overdue_s < _STORING_S
 
     def _is_busy(self, shard: int) -> bool:
@@ -293,10 +298,25 @@ class SinkProjector(Projector):
             if self._now_s() > until_s or not self._may_deliver(record.shard):
                 self._has_more_letters = True
                 return {record.stream: postponed(record)}
-            failures = await self._output.take(None, records[first : first + size])
+            failures = await self._take_within_grace(records[first : first + size])
             if failures:
                 return failures
         return {}
+
+    async def _take_within_grace(self, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
+        """Delivers events of one entity, and postpones them if ``_holds`` cancels the call."""
+        first = records[0]
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                self._letter_calls[limit] = first.shard
+                return await self._output.take(None, records)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            return {first.stream: postponed(first)}
+        finally:
+            del self._letter_calls[limit]
 
     async def _is_delivering(self, heads: Mapping[int, int]) -> bool:
         return self.health.is_active and await is_any_to_come(self._source.store, self.health.postponed, heads)
