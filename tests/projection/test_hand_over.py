@@ -226,6 +226,29 @@ async def test_behind_a_letter_only_the_call_that_outlasts_the_grace_period_is_r
     assert mails.sent == {"a": [0, 1, 1, 2]}
 
 
+async def test_an_overtaken_entity_goes_on_before_older_dead_letters_are_retried(system, database):
+    called = []
+
+    async def note(id, number):
+        called.append(id)
+
+    async def wait(id, number):
+        if id == "broken":
+            raise ConnectionError
+        if id == "slow":
+            await asyncio.Event().wait()
+
+    mails = Mails(wait)
+    for id in ("broken", "slow", "quick"):
+        await put(system, id, [0])
+    async with Projections(system, database, [mails], settings=ProjectionSettings(stop_timeout_s=0.1)):
+        await until(lambda: mails.sent["quick"])
+    mails.wait = note
+    async with Projections(system, database, [mails], settings=ProjectionSettings(tell_at_once=1)):
+        await until(lambda: len(called) == 2)
+    assert called == ["slow", "broken"]
+
+
 @pytest.mark.heavy_except("0")
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_rolling_restart_under_load_delivers_each_event_once_and_in_order(journal, database, seed):

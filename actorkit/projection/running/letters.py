@@ -193,6 +193,9 @@ class DeadLetters:
             due = [letter for letter in due if letter.shard % count not in missing]
         is_table = self._output.telling is None
         at_once = 1 if is_table else self._settings.tell_at_once
+        if not is_table:
+            # An entity that a hand-over has interrupted must not wait for the retries of receivers that are down.
+            due.sort(key=lambda letter: not letter.has_not_failed)
         is_failing = False
         for first in range(0, len(due), at_once):
             some = [letter for letter in due[first : first + at_once] if is_mine(letter.shard)]
