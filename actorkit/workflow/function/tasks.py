@@ -113,20 +113,24 @@ class FunctionTask(asyncio.Task[T]):
             return None
         return super().exception()
 
-    def report(self) -> None:
+    def report(self, *, is_early: bool = False) -> None:
         """Log the task's error, unless that was retrieved or logged before."""
         if not self._is_retrieved and self.peek() is not None:
             name = getattr(self.get_coro(), "__qualname__", "")
-            report_error(cast("_Loop", self.get_loop()), name, self.exception())
+            report_error(cast("_Loop", self.get_loop()), name, self.exception(), is_early=is_early)
 
     __del__ = report
 
 
-def report_error(loop: _Loop, task: str, error: BaseException | None) -> None:
-    """Log an error that the workflow function has not retrieved. A replay and a discarded execution log nothing."""
+def report_error(loop: _Loop, task: str, error: BaseException | None, *, is_early: bool = False) -> None:
+    """Log an error that the workflow function has not retrieved. A replay and a discarded execution log nothing.
+
+    An early report is only a warning, because a correct function may still await the task and handle the error.
+    """
     if isinstance(error, Exception) and loop.owner is not None and not loop.is_replaying():
         hint = "The run goes on without this task. Await it, or create it in a TaskGroup."
-        _log.error("workflow.task_failed", run=loop.name, task=task, hint=hint, exc_info=error)
+        write = _log.warning if is_early else _log.error
+        write("workflow.task_failed", run=loop.name, task=task, hint=hint, exc_info=error)
 
 
 def _can_resume(value: object) -> bool:

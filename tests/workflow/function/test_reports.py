@@ -194,3 +194,29 @@ async def test_only_the_bug_of_a_task_is_a_finding_of_a_simulation(simulated_clu
     [finding] = cluster.world.findings()
     assert_names(finding, "workflow.task_failed", "KeyError")
     cluster.allow_errors("workflow.task_failed")
+
+
+@workflow(name="reports-later")
+async def later(run: Run, keeps_task: bool) -> str:
+    async def parse():
+        return int("x")
+
+    tasks = [asyncio.create_task(parse())]
+    if not keeps_task:
+        tasks.clear()
+    await act("a")
+    try:
+        await asyncio.gather(*tasks)
+    except ValueError:
+        return "handled"
+    return "unnoticed"
+
+
+async def test_an_error_that_the_function_handles_later_is_no_finding_of_a_simulation(simulated_cluster):
+    cluster = await simulated_cluster(later.runs, nodes=1)
+    assert await cluster.get(later, "kept")(True) == "handled"
+    assert cluster.world.findings() == []
+    assert await cluster.get(later, "dropped")(False) == "unnoticed"
+    [finding] = cluster.world.findings()
+    assert_names(finding, "workflow.task_failed", "ValueError")
+    cluster.allow_errors("workflow.task_failed")
