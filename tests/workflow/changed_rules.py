@@ -5,7 +5,7 @@ import decimal
 import json
 import sys
 
-from actorkit import ActorSystem, Run, step, step_key, workflow
+from actorkit import ActorSystem, Retry, Run, step, step_key, workflow
 
 decimal.getcontext().rounding = decimal.ROUND_HALF_UP
 effects = []
@@ -24,6 +24,11 @@ async def charge() -> None:
         raise OSError("503")
 
 
+@step(retry=Retry(first_s=3600, max_s=3600))
+async def remind() -> None:
+    raise OSError("503")
+
+
 @workflow
 async def offer(run: Run) -> str:
     try:
@@ -39,8 +44,11 @@ async def offer(run: Run) -> str:
 @workflow
 async def invoice(run: Run) -> str:
     cents = await act(str(decimal.Decimal("2.665").quantize(decimal.Decimal("0.01"))))
+    # A step that counts as failing makes the node store more when it holds the run.
+    reminding = asyncio.create_task(remind())
     await run.wait(int)
     await run.wait(bool)
+    reminding.cancel()
     return cents
 
 

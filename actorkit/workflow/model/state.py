@@ -178,7 +178,9 @@ class RunState(State):
         self._run()
         self.first_event = None
         # A node adds outcomes only after the whole history has replayed under its rules, so those hold from then on.
-        self.rules = min(self.rules, event.rules)
+        # But it also clears ``failing_us`` when it holds a run that it cannot replay.
+        if event.failing_us is None:
+            self.rules = min(self.rules, event.rules)
         self.outcome_count += event.count
         self.chain = chained(self.chain, event.outcomes)
         for step, compensation in event.compensations:
