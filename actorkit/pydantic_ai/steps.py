@@ -16,6 +16,7 @@ from pydantic_ai.durable_exec import model_error_retry_after, record_durable_uni
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import HoldRun, Rejected
 from actorkit.logs import get_logger
+from actorkit.process import is_shutdown
 from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
@@ -155,7 +156,7 @@ class _Operation:
         except (Exception, SystemExit) as error:
             attempt.take_back_parts()
             cause = permanent_cause(error)
-            if isinstance(cause, HoldRun):
+            if isinstance(cause, HoldRun) or is_shutdown(error):
                 raise
             if cause is not None or is_permanent(error) or attempt.number >= self._attempts:
                 log_failure(attempt.run, attempt.step, attempt.number, error)
