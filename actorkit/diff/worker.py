@@ -179,6 +179,8 @@ def _describe_sinks(request: Load, found: Loaded) -> None:
     module = sys.modules.get("actorkit.projection.projection")
     if module is not None:
         for cls in _subclasses(module.AtLeastOnce):
+            if "handlers" not in vars(cls):
+                continue  # Its declaration has failed, which a note reports.
             events = frozenset(getattr(event, "event_name", event.__name__) for event in cls.handlers)
             found.sinks[cls.projection_name] = DeclaredSink(events, cls.everything)
 

@@ -53,8 +53,9 @@ def test_a_moved_module_is_followed_and_new_calls_and_a_renamed_sink_are_named(r
         (SINKS.replace("Mailer(AtLeastOnce)", 'Receipts(AtLeastOnce, name="mailer")'), []),
         (SINKS.replace("(AtLeastOnce)", '(AtLeastOnce, name="mailer2", everything=True)'), ["whole history"]),
         ("raise KeyError('SMTP_URL')", ["SMTP_URL"]),
+        (SINKS.replace("@on(Bought)", ""), ["DeclarationError"]),
     ],
-    ids=["kept name", "new name", "failing import"],
+    ids=["kept name", "new name", "failing import", "failing declaration"],
 )
 def test_an_explicit_name_or_a_sink_that_cannot_be_imported_is_no_finding(repository, sinks, noted):
     (repository.package / "sinks.py").write_text(sinks)
