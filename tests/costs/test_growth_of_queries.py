@@ -168,6 +168,8 @@ class Offers:
 
 @cache
 def costs_at(size):
+    # A process's first isinstance() with an abstract class walks its subclasses, which must count for neither size.
+    Offers(N // 10).query_costs()
     offers = Offers(size)
     costs = {"first after the fill": offers.query_costs()}
     offers.change(size // 20)
