@@ -23,9 +23,10 @@ COMMITS = {
     "0.5.0": "b2acdd4e",
     "0.6.0": "e0ec48d0",
     "0.7.0": "a7123dc0",
+    "0.8.0": "f4e2c84c",
 }
 """The commit of each release."""
-CLUSTER_RELEASES = ("0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+CLUSTER_RELEASES = ("0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 """The releases whose nodes can share a cluster with the working tree, oldest first."""
 PREVIOUS_RELEASE = CLUSTER_RELEASES[-1]
 

@@ -13,7 +13,7 @@ from tests.compatibility.mixed_queues import is_on_new
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.old_release, pytest.mark.timeout(300)]
 
 
 async def test_an_old_node_reads_new_turns_and_a_step_starts_although_it_gives_none(tmp_path):

@@ -32,7 +32,7 @@ pytestmark = [
 
 COMPLAINT = b"upgrade this node"
 VERSIONS = [pytest.param("0.1.1", marks=pytest.mark.long), pytest.param("0.2.0", marks=pytest.mark.slow)]
-FIELDS = {"0.1.1": 8, "0.2.0": 10, "0.3.0": 12, "0.4.0": 13, "0.5.0": 13, "0.6.0": 13, "0.7.0": 13}
+FIELDS = {"0.1.1": 8, "0.2.0": 10, "0.3.0": 12, "0.4.0": 13, "0.5.0": 13, "0.6.0": 13, "0.7.0": 13, "0.8.0": 13}
 """The number of fields of ``Member`` in each release."""
 
 OLD_BANK = """
@@ -167,7 +167,7 @@ def record_of(version):
     supports = tuple(SUPPORTED.values())
     if version == "0.4.0":
         supports = (SUPPORTED["compact_transactions"],)
-    if version in ("0.5.0", "0.6.0", "0.7.0"):
+    if version in ("0.5.0", "0.6.0", "0.7.0", "0.8.0"):
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["release_0_5"])
     fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=supports))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))

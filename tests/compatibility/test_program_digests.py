@@ -34,7 +34,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize("release", with_previous("0.6.0"))
+@pytest.mark.parametrize("release", with_previous("0.6.0", "0.7.0"))
 def test_a_program_with_a_workflow_keeps_its_digest(release, tmp_path):
     def programs_known(tree, id):
         command = [sys.executable, "-P", "-c", PROGRAM, f"sqlite:///{tmp_path}/journal.db", id]

@@ -26,7 +26,7 @@ from tests.docs.pages import DOCS, RUN, follow
 pytestmark = pytest.mark.thorough
 
 PROGRAMS = Path(__file__).parent / "programs"
-MANUALS = ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+MANUALS = ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 
 
 def python(directory, *arguments):

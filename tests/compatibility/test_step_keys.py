@@ -102,7 +102,7 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
 
 @pytest.mark.cpu_max_s(12)
 @pytest.mark.long_cases("0.3.0")
-@pytest.mark.parametrize("version", with_previous("0.3.0", "0.4.0"))
+@pytest.mark.parametrize("version", with_previous("0.3.0", "0.4.0", "0.7.0"))
 async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_path, version):
     release = unpack_release(version, tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"

@@ -58,6 +58,7 @@ async def test_a_thread_cannot_publish():
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 @pytest.mark.timeout(300)
 async def test_an_owner_of_0_7_0_is_named_and_gets_no_new_message(tmp_path):
     async def first(id):

@@ -45,7 +45,7 @@ def test_0_1_1_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_ne
 
 @pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("starts", ["the release", "the working tree"])
-@pytest.mark.parametrize("release", with_previous("0.2.0"))
+@pytest.mark.parametrize("release", with_previous("0.2.0", "0.7.0"))
 def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, release, starts):
     released = unpack_release(release, tmp_path / release)
     first, second = (released, PROJECT) if starts == "the release" else (PROJECT, released)
@@ -54,6 +54,7 @@ def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, 
     assert play(first, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
 
 
+@pytest.mark.old_release
 def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     released = unpack_release("0.7.0", tmp_path / "0.7.0")
     assert play(released, tmp_path, "start", "changed_rules.py") == [["2.66", "cancelled"], ["waiting"] * 4]
@@ -61,6 +62,7 @@ def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
 
 
+@pytest.mark.old_release
 def test_after_a_rollback_0_7_0_holds_the_runs_that_it_would_misread_and_keeps_step_keys(tmp_path):
     released = unpack_release("0.7.0", tmp_path / "0.7.0")
     assert play(PROJECT, tmp_path, "start", "changed_rules.py") == [["2.67"], ["waiting"] * 4]
