@@ -23,7 +23,14 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from examples.capacity_service.replay.bookings import Command, Recomputation, command_stream, peak_demand, recompute
+from examples.capacity_service.replay.bookings import (
+    Command,
+    PoolsBy,
+    Recomputation,
+    command_stream,
+    peak_demand,
+    recompute,
+)
 from examples.capacity_service.replay.client import ServiceClient
 from examples.capacity_service.replay.driver import Driver, Figures
 from examples.capacity_service.replay.reads import Reads
@@ -40,6 +47,7 @@ NODES = int(os.environ.get("REPLAY_NODES", "3"))
 READS = int(os.environ.get("REPLAY_READS", "1"))
 SEED = int(os.environ.get("REPLAY_SEED", "1"))
 CONCURRENCY = 32
+STAYS = int(os.environ.get("REPLAY_STAYS", "600"))
 
 
 class Node:
@@ -245,5 +253,29 @@ async def test_a_cluster_has_every_command_once_after_a_rolling_restart_and_a_ki
             await driver.compare_pools()
             for url in urls:
                 assert await driver.compare_availability(url)
+        assert await nodes.stop_all() == [0, 0, 0]
+    assert_all_as_recomputed(driver, stream, report)
+
+
+@pytest.mark.cpu_max_s(20)
+@pytest.mark.verifies("P24")
+@pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
+async def test_a_cluster_has_every_stay_whole_and_once_after_a_kill(tmp_path: Path) -> None:
+    """The replay with ``--atomic``, in which each stay is one transaction."""
+    stream = command_stream(real_bookings(), by=PoolsBy.NIGHT, limit=STAYS)
+    capacities = {pool: max(1, peak * 4 // 5) for pool, peak in peak_demand(stream).items()}
+    expected = recompute(stream, capacities, atomic=True)
+    report = KillingReport([len(stream) // 3])
+    async with processes(tmp_path, ["n1", "n2", "n3"], shards=64) as nodes:
+        await nodes.start_all()
+        urls = [node.url for node in nodes.all]
+        async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:
+            driver = Driver(client, stream, expected, concurrency=CONCURRENCY, report=report, atomic=True)
+            await driver.create_pools(key="create")
+            await asyncio.gather(driver.drive(), kill_and_restart_one_of(nodes, report))
+            await driver.compare_pools()
+            for url in urls:
+                assert await driver.compare_availability(url)
+            assert client.retries > 0, "the node was killed during the replay"
         assert await nodes.stop_all() == [0, 0, 0]
     assert_all_as_recomputed(driver, stream, report)
