@@ -112,17 +112,21 @@ class _Connection(asyncio.Protocol):
 
 @dataclass
 class Played:
-    """The outcome of a series of requests, all of which have succeeded."""
+    """The outcome of a series of requests, all of which have got a valid answer."""
 
     requests: int = 0
     """Each reservation of a batch counts as one."""
     seconds: float = 0.0
     cpu_s: float = 0.0
     retries: int = 0
+    slowest_s: float = 0.0
+    """The longest time until a valid answer, including retries."""
+    rejected: int = 0
+    """The baskets that a pool had no room for."""
     at_owner: int = 0
     """The reservations that the pool's owner answered itself, according to the hint."""
     reservations: list[bytes] = field(default_factory=list)
-    """The bodies of their answers."""
+    """The bodies of the granted reservations and baskets."""
     pools: list[bytes] = field(default_factory=list)
     """The bodies of the other answers about one pool."""
 
@@ -183,14 +187,17 @@ class Client:
             port = home
             if self._follows_hints:
                 port = self._owners.port_of(request.pool, home)
+            sent_s = time.perf_counter()
             while not self._record(request, port, await connections[port].ask(request.data), played):
                 played.retries += 1
                 await asyncio.sleep(RETRY_AFTER_S)
-            if time.perf_counter() >= until_s:
+            answered_s = time.perf_counter()
+            played.slowest_s = max(played.slowest_s, answered_s - sent_s)
+            if answered_s >= until_s:
                 return
 
     def _record(self, request: Request, port: int, answer: Answer, played: Played) -> bool:
-        """Counts a success. Returns false if the request must be sent again."""
+        """Counts a valid answer. Returns false if the request must be sent again."""
         if request.items:
             bodies = granted_in(answer, request.items)
             if bodies is None:
@@ -201,6 +208,15 @@ class Client:
         status, head, body = answer
         if status in RETRIED:
             return False
+        if request.is_basket:
+            if status == 200:
+                played.reservations.append(body)
+            elif status == 409:
+                played.rejected += 1
+            else:
+                raise _wrong(status, body)
+            played.requests += 1
+            return True
         if status != 200 or (request.pool is None and body.count(b'"pool_id"') != POOLS_PER_REGION):
             raise _wrong(status, body)
         played.requests += 1

@@ -13,7 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from bench.compare.environments import compiled_python
+from bench.compare.environments import ROOT, compiled_python
 from bench.compare.processes import (
     ANSWER_MAX_S,
     PeerFailed,
@@ -151,10 +151,17 @@ class GroupCommitService(SqlService):
             program.ask("writers", writers)
 
 
+class BasketService(SqlService):
+    title = "the SQL service with baskets"
+    module = "bench.compare.programs.basket_service"
+
+
 class Nodes(Deployment):
     """``examples/capacity_service`` with its default settings, apart from its addresses."""
 
     title = "the capacity service"
+    tree = ROOT
+    """The source tree whose code the nodes run."""
 
     @contextmanager
     def running(self, database: str, processes: int) -> Iterator[None]:
@@ -168,11 +175,14 @@ class Nodes(Deployment):
     def _interpreter(self) -> list[str | Path]:
         return [self._python]
 
+    def _environment(self) -> dict[str, str]:
+        return program_environment(self._directory) | {"PYTHONPATH": str(self.tree)}
+
     def _start(self, stack: ExitStack, number: int, database: str) -> subprocess.Popen[bytes]:
         command = [*self._interpreter(), "-m", "examples.capacity_service", "node", f"--name=n{number}"]
         command += [f"--journal={database}", f"--http=127.0.0.1:{self.ports[number]}"]
         command += ["--listen=127.0.0.1:0", "--operations=127.0.0.1:0"]
-        place = {"cwd": self._directory, "env": program_environment(self._directory)}
+        place = {"cwd": self._directory, "env": self._environment()}
         with (self._directory / "nodes.log").open("ab") as log:
             node = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **place)
         stack.callback(kill_with_descendants, node)
@@ -180,7 +190,7 @@ class Nodes(Deployment):
 
     def require_standby(self) -> None:
         command = [sys.executable, "-m", "_actorkit_main", "journal", "require", "--standby", self.database]
-        subprocess.check_output(command, env=program_environment(self._directory), timeout=ANSWER_MAX_S)
+        subprocess.check_output(command, cwd=self._directory, env=self._environment(), timeout=ANSWER_MAX_S)
 
     def wait_until_ready(self) -> None:
         self._wait_for(lambda: all(map(_is_ready, self.ports)))

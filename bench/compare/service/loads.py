@@ -26,6 +26,8 @@ class Request(NamedTuple):
     is_reservation: bool = False
     items: int = 0
     """The number of reservations, if the request is a batch."""
+    is_basket: bool = False
+    """Whether the request reserves in several pools, all or nothing. A rejection is then a valid answer."""
 
 
 def post(route: bytes, body: bytes, key: bytes | None = None) -> bytes:
@@ -49,6 +51,11 @@ def reservation(pool: int, key: bytes | None = None) -> Request:
 def reservations(pools: list[int]) -> Request:
     items = [b'{"pool_id":"p%d","quantity":1,"idempotency_key":"%b"}' % (pool, new_key()) for pool in pools]
     return Request(post(b"reserve-each", b'{"reservations":[%b]}' % b",".join(items)), items=len(items))
+
+
+def basket(pools: Iterable[int]) -> Request:
+    items = b",".join(b'{"pool_id":"p%d","quantity":1}' % pool for pool in pools)
+    return Request(post(b"reserve-all", b'{"reservations":[%b]}' % items, new_key()), is_basket=True)
 
 
 def availability(region: int, wanted: int) -> Request:
@@ -89,7 +96,8 @@ class Ledger:
 
     def record(self, answers: Iterable[bytes]) -> None:
         for answer in map(json.loads, answers):
-            self._versions[answer["pool_id"]].append(answer["version"])
+            for each in answer.get("reservations", [answer]):
+                self._versions[each["pool_id"]].append(each["version"])
 
     def wrong_pools(self, descriptions: Iterable[bytes]) -> list[str]:
         """The pools that have not stored exactly the acknowledged reservations, each under a version of its own."""

@@ -77,21 +77,25 @@ class Measurement:
         self._standby = standby
         self._postgres = postgres
         self._directory = directory
-        place = plan.pools, python, postgres, directory
-        self._peers = {"sql": SqlService(max(PROCESSES), *place), "grouped": GroupCommitService(max(PROCESSES), *place)}
-        deployments = {**self._peers, "one": Nodes(1, *place), "three": Nodes(3, *place), "six": Nodes(6, *place)}
+        self._sides = self._new_sides(python)
+        self._deployments = list(dict.fromkeys(self._sides.values()))
+
+    def _new_sides(self, python: Path) -> dict[str, Deployment]:
+        plan = self._plan
+        place = plan.pools, python, self._postgres, self._directory
+        peers = {"sql": SqlService(max(PROCESSES), *place), "grouped": GroupCommitService(max(PROCESSES), *place)}
+        deployments = {**peers, "one": Nodes(1, *place), "three": Nodes(3, *place), "six": Nodes(6, *place)}
         if any(ALL_SIDES[side].is_compiled for side in plan.sides):
             deployments["compiled"] = CompiledNodes(1, *place)
-        self._sides: dict[str, Deployment] = {side: deployments[ALL_SIDES[side].deployment] for side in plan.sides}
-        self._deployments = list(dict.fromkeys(self._sides.values()))
+        return {side: deployments[ALL_SIDES[side].deployment] for side in plan.sides}
 
     def run(self) -> dict[str, Any]:
         versions = {}
         with self._running(Way(), alone=True):
             self._on_each(lambda each: each.create_pools())
             self._on_each(lambda each: each.check_deduplication())
-            for peer in self._peers.values():
-                if peer in self._deployments:
+            for peer in self._deployments:
+                if isinstance(peer, SqlService):
                     versions |= peer.versions()
             self._on_each(lambda each: each.stop())
         for each in self._deployments:
@@ -149,7 +153,7 @@ class Measurement:
         for _ in range(rounds):
             for side in order:
                 self._use(side, results[side]["settings"])
-                results[side]["rounds"].append(self._round(side, load, way))
+                results[side]["rounds"].append(self._round(side, load, way, self._plan.round_s))
             order.reverse()  # No side always inherits the background work of the same neighbour.
         for side, own in results.items():
             middle = {name: median(each[name] for each in own["rounds"]) for name in own["rounds"][0]}
@@ -182,7 +186,7 @@ class Measurement:
 
     def _use(self, side: str, settings: dict[str, int]) -> None:
         if settings:
-            self._peers[ALL_SIDES[side].deployment].use(**settings)
+            self._sides[side].use(**settings)
 
     def _play(self, side: str, load: str, seconds: float) -> Played:
         batch = ALL_SIDES[side].batch
@@ -200,11 +204,11 @@ class Measurement:
             used_s["proxy"] += self._standby.proxy_cpu_s()
         return used_s
 
-    def _round(self, side: str, load: str, way: Way) -> dict[str, float]:
+    def _round(self, side: str, load: str, way: Way, seconds: float) -> dict[str, float]:
         deployment = self._sides[side]
         others_before = cpu_s_by_pid(self._postgres.pids_outside(deployment.database))
         before = self._cpu_s(deployment, way)
-        played = self._play(side, load, self._plan.round_s)
+        played = self._play(side, load, seconds)
         used_s = {name: now - before[name] for name, now in self._cpu_s(deployment, way).items()}
         # Idle nodes still renew their leases. That work of the server is not this side's.
         others_s = sum(now - others_before[pid] for pid, now in cpu_s_by_pid(others_before).items())
@@ -215,8 +219,9 @@ class Measurement:
             "per_second": round(played.requests / played.seconds, 1),
             **{f"{name}_cpu_us": round(used_s[name] / played.requests * 1e6, 1) for name in COSTS},
             "idle_percent": round(used_s["idle"] / played.seconds * 100, 1),
-            "at_owner": round(played.at_owner / len(played.reservations), 3),
+            "at_owner": round(played.at_owner / max(1, len(played.reservations)), 3),
             "retries": played.retries,
+            "slowest_s": round(played.slowest_s, 3),
         }
 
 
