@@ -6,9 +6,7 @@ import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import asdict
-from http.client import HTTPConnection
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlsplit
@@ -26,17 +24,10 @@ from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, request
 from bench.compare.service.measuring import COSTS, Plan
 from bench.compare.service.sides import SIDES
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
+from tests.compare.calls import post
 from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
-
-
-def post(port, route, body, key=None):
-    headers = {} if key is None else {"Idempotency-Key": key}
-    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        connection.request("POST", f"/rpc/{route}", json.dumps(body), headers)
-        response = connection.getresponse()
-        return response.status, json.loads(response.read())
 
 
 @pytest.fixture(params=["sql_service", "group_commit_service"])

@@ -1,0 +1,252 @@
+"""Baskets of several busy pools of the capacity service, beside one SQL function: ``python -m bench.http.baskets``.
+
+The servers, the client, the trials of SQL's settings and the CPU times are those of ``bench.compare.service``.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import click
+
+from actorkit.ids import shard_of
+from bench.compare.environments import ROOT
+from bench.compare.plans import CHECKPOINT_TIMEOUT
+from bench.compare.processes import PeerFailed, Postgres, scratch
+from bench.compare.service.client import Played
+from bench.compare.service.deployments import BasketService, Deployment, Nodes
+from bench.compare.service.distance import Way
+from bench.compare.service.loads import CAPACITY, Request, basket, creation
+from bench.compare.service.measuring import Measurement, Plan
+from bench.compare.service.sides import PROCESSES
+from bench.compare.service.standby import Standby
+from bench.release.__main__ import tree_of
+
+TYPES = range(3)
+HALL = 3
+"""Its id sorts after those of the types. That favours SQL, which then locks the busiest row last."""
+SMALL_HALL = 4
+SMALL_HALL_SEATS = 100
+NIGHTS = range(10, 40)
+LOADS: dict[str, list[tuple[int, ...]]] = {
+    "hall": [(each, HALL) for each in TYPES],
+    "nights": [tuple(range(first, first + 3)) for first in NIGHTS[:-2]],
+    "sold-out": [(each, SMALL_HALL) for each in TYPES],
+}
+"""The pools of each basket that a load chooses from."""
+WARM_UP_BASKETS = 2 * SMALL_HALL_SEATS
+DATABASES = {"local": None, "standby": 0.0, "standby-2ms": 2.0}
+"""The delay of the synchronous standby's acknowledgements in ms, if there is a standby."""
+HEADER = """\
+| database | load | shape | side | answers/s | ratio to SQL | range | slowest, s | failures | CPU, µs | note |
+| --- | --- | --- | --- | ---: | ---: | --- | ---: | ---: | --- | --- |"""
+
+
+class Shape(NamedTuple):
+    round_s: float
+    idle_s: float
+    """The least time without requests before a round."""
+
+
+SHAPES = {"steady": Shape(round_s=3, idle_s=0), "burst": Shape(round_s=1, idle_s=4)}
+
+
+class Cluster(NamedTuple):
+    nodes: int
+    tree: Path
+
+
+def baskets_of(load: str) -> Iterator[Request]:
+    """An endless series. Every basket has a new key."""
+    while True:
+        yield basket(random.choice(LOADS[load]))
+
+
+class Baskets(Measurement):
+    """The SQL service and the clusters, on one database server."""
+
+    def __init__(
+        self, plan: Plan, clusters: dict[str, Cluster], postgres: Postgres, directory: Path, standby: Standby | None
+    ) -> None:
+        self._clusters = clusters
+        super().__init__(plan, Path(sys.executable), postgres, directory, standby)
+        self._granted = dict.fromkeys(self._sides, 0)
+        """The reservations that each side must have stored."""
+
+    def _new_sides(self, python: Path) -> dict[str, Deployment]:
+        place = self._plan.pools, python, self._postgres, self._directory
+        sides: dict[str, Deployment] = {"sql": BasketService(max(PROCESSES), *place)}
+        for side, cluster in self._clusters.items():
+            nodes = Nodes(cluster.nodes, *place)
+            nodes.tree = cluster.tree
+            sides[side] = nodes
+        return sides
+
+    def print_rows(self, database: str, shapes: dict[str, Shape]) -> int:
+        """Measures each load in each shape, and checks the sums. Returns the number of stored reservations."""
+        if self._standby:
+            self._require_standby()
+        with self._running(Way()):
+            pids = {side: each.pids for side, each in self._sides.items()}
+            print(f"{database}: processes: {pids}", file=sys.stderr, flush=True)
+            self._on_each(self._create_pools)
+            for load in self._plan.loads:
+                notes = self._prepare(load)
+                for name, shape in shapes.items():
+                    rounds = self._rounds(load, shape)
+                    for side, note in notes.items():
+                        cells = [database, load, name, side, *_figures(rounds[side], rounds["sql"]), note]
+                        print(f"| {' | '.join(cells)} |", flush=True)
+            return sum(map(self._check_sums, self._sides))
+
+    def _require_standby(self) -> None:
+        with self._running(Way(), alone=True):  # creates the journals
+            self._on_each(lambda each: each.stop())
+        for each in self._deployments:
+            if isinstance(each, Nodes):
+                each.require_standby()
+
+    def _create_pools(self, deployment: Deployment) -> None:
+        capacities = dict.fromkeys(range(self._plan.pools), CAPACITY) | {SMALL_HALL: SMALL_HALL_SEATS}
+        deployment.play(creation(pool, capacity) for pool, capacity in capacities.items())
+
+    def _prepare(self, load: str) -> dict[str, str]:
+        """Warms up, which sells out the small hall, and tunes SQL. Returns a note on each side."""
+        expected = WARM_UP_BASKETS
+        if load == "sold-out":
+            expected = SMALL_HALL_SEATS
+        for side, deployment in self._sides.items():
+            played = deployment.play(islice(baskets_of(load), WARM_UP_BASKETS))
+            self._count(side, load, played, expected)
+        settings = self._tune("sql", load)["settings"]
+        self._use("sql", settings)
+        for side in self._sides:
+            self._play(side, load, self._plan.lead_in_s)
+        notes = {"sql": ", ".join(f"{name}={value}" for name, value in settings.items())}
+        return notes | {side: f"owners={self._owners(side, load)}" for side in self._clusters}
+
+    def _owners(self, side: str, load: str) -> int:
+        """The number of nodes that own the load's pools. It can differ between runs, and the rate depends on it."""
+        query = "SELECT owner FROM actorkit.shard LEFT JOIN actorkit.lease USING (shard) ORDER BY shard"
+        owners = self._postgres.run(self._sides[side].database, query)
+        return len({owners[shard_of(f"pool/p{pool}", len(owners))] for pools in LOADS[load] for pool in pools})
+
+    def _rounds(self, load: str, shape: Shape) -> dict[str, list[dict[str, float]]]:
+        order = list(self._sides)
+        rounds: dict[str, list[dict[str, float]]] = {side: [] for side in order}
+        ended_s = dict.fromkeys(order, time.monotonic())
+        for _ in range(self._plan.rounds):
+            for side in order:
+                time.sleep(max(0.0, ended_s[side] + shape.idle_s - time.monotonic()))
+                rounds[side].append(self._round(side, load, Way(), shape.round_s))
+                ended_s[side] = time.monotonic()
+            order.reverse()
+        return rounds
+
+    def _play(self, side: str, load: str, seconds: float) -> Played:
+        played = self._sides[side].play(baskets_of(load), seconds, self._plan.callers)
+        expected = played.requests
+        if load == "sold-out":
+            expected = 0
+        self._count(side, load, played, expected)
+        return played
+
+    def _count(self, side: str, load: str, played: Played, expected: int) -> None:
+        granted = played.requests - played.rejected
+        if granted != expected:
+            raise PeerFailed(f"{side} granted {granted:,} baskets of the load {load} instead of {expected:,}")
+        self._granted[side] += granted * len(LOADS[load][0])
+
+    def _check_sums(self, side: str) -> int:
+        stored = self._sides[side].check_stored()
+        if stored != self._granted[side]:
+            raise PeerFailed(f"{side} has {stored:,} reservations instead of {self._granted[side]:,}")
+        return stored
+
+
+def _figures(rounds: list[dict[str, float]], sql: list[dict[str, float]]) -> list[str]:
+    middle = {name: median(each[name] for each in rounds) for name in rounds[0]}
+    ratios = [ours["per_second"] / theirs["per_second"] for ours, theirs in zip(rounds, sql, strict=True)]
+    return [
+        f"{middle['per_second']:,.0f}",
+        f"{median(ratios):.2f}",
+        f"{min(ratios):.2f} to {max(ratios):.2f}",
+        f"{max(each['slowest_s'] for each in rounds):.2f}",
+        f"{sum(each['retries'] for each in rounds):,}",
+        " + ".join(f"{middle[f'{name}_cpu_us']:.0f}" for name in ("service", "server", "standby")),
+    ]
+
+
+def measure(database: str, plan: Plan, clusters: dict[str, Cluster], shapes: dict[str, Shape], data: Path) -> int:
+    """Prints the rows of one kind of database, on new servers. Returns the number of stored reservations."""
+    delay_ms = DATABASES[database]
+    with scratch(data) as directory, ExitStack() as stack:
+        postgres = Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400")
+        standby = None
+        if delay_ms is not None:
+            standby = Standby(postgres, directory / "standby")
+        stack.enter_context(postgres)
+        if standby is not None and delay_ms is not None:
+            stack.enter_context(standby.following(delay_ms))
+            print(f"{database}: the smallest commit takes {standby.commit_ms()} ms", file=sys.stderr)
+        return Baskets(plan, clusters, postgres, directory, standby).print_rows(database, shapes)
+
+
+_SECONDS = click.FloatRange(0, min_open=True)
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--load", "loads", type=click.Choice([*LOADS]), multiple=True, default=[*LOADS])
+@click.option("--nodes", "sizes", type=click.IntRange(1), multiple=True, default=[1, 3])
+@click.option("--database", "databases", type=click.Choice([*DATABASES]), multiple=True, default=[*DATABASES])
+@click.option("--shape", "shapes", type=click.Choice([*SHAPES]), multiple=True, default=[*SHAPES])
+@click.option("--rounds", type=click.IntRange(1), default=3)
+@click.option("--round-s", type=_SECONDS, help="The length of a round, instead of each shape's own.")
+@click.option("--trial-s", type=_SECONDS, default=Plan.trial_s, help="The length of a trial of SQL's settings.")
+@click.option("--against", help="A version, a commit or a checkout whose nodes join the rounds.")
+@click.option(
+    "--data",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    default="/var/tmp",
+    help="The databases' directory.",
+)
+def main(
+    loads: Sequence[str],
+    sizes: Sequence[int],
+    databases: Sequence[str],
+    shapes: Sequence[str],
+    rounds: int,
+    round_s: float | None,
+    trial_s: float,
+    against: str | None,
+    data: Path,
+) -> None:
+    """Measure baskets of several busy pools against one SQL function. The first four options can be repeated.
+
+    The CPU time of an answer is that of the service + the database + the standby.
+    """
+    plan = Plan(pools=NIGHTS.stop, loads=tuple(dict.fromkeys(loads)), rounds=rounds, trial_s=trial_s)
+    chosen = {name: SHAPES[name]._replace(round_s=round_s or SHAPES[name].round_s) for name in shapes}
+    with scratch(data) as directory:
+        trees = {"": ROOT}
+        if against:
+            trees[f" of {against}"] = tree_of(against, directory)
+        clusters = {f"{size}-node{label}": Cluster(size, tree) for size in sizes for label, tree in trees.items()}
+        print(HEADER)
+        try:
+            stored = sum(measure(database, plan, clusters, chosen, data) for database in databases)
+        except PeerFailed as failure:
+            raise click.ClickException(str(failure)) from failure
+    print(f"\nThe sums are right: {stored:,} acknowledged reservations are stored exactly once.")
+
+
+if __name__ == "__main__":
+    main()
