@@ -33,11 +33,14 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
     checks_guards: bool = False
     """True if the store knows a ``Promise`` whose body is ``GUARD``. Otherwise it never gets one."""
+    joins_appends: bool = False
+    """True if the store knows ``Append.is_joined``, and takes an append that has only promises. Convoys need both."""
 
 
 Feature: TypeAlias = Literal[
     "archive",
     "compact_transactions",
+    "convoys",
     "deletion",
     "packing",
     "partitions",
@@ -50,8 +53,8 @@ Feature: TypeAlias = Literal[
 """A journal feature that an earlier release would misread.
 
 Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
-``compact_transactions`` and ``release_0_5``. The latter has no data of its own: a program uses it to lock out its
-releases that ran on actorkit 0.4.0 or earlier.
+``compact_transactions``, ``convoys`` and ``release_0_5``. Every release up to 0.8.0 misreads ``convoys``.
+``release_0_5`` has no data of its own: a program uses it to lock out its releases that ran on actorkit 0.4.0 or earlier.
 """
 
 
@@ -287,6 +290,12 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     With ``"moved"``, the last event has no key and no outcome. With ``"copied"``, it has them too. The field means
     nothing without events. A store may ignore it, and retention then keeps the events for as long as their key.
+    """
+    is_joined: bool = False
+    """True if the append belongs to the one before it, which has the same stream. Only for ``joins_appends``.
+
+    Such appends arrive in one batch, and the store commits them in one transaction. If it refuses one, it refuses all.
+    It checks their epochs, promises and sequences one by one, as usual.
     """
 
 

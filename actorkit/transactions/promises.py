@@ -3,13 +3,16 @@
 A held entity sends its append on as a *draft*, because the transaction's result is not known yet. The last entity
 commits the drafts as rows, each with the result. Normally the held entity then completes its draft and stores it, which
 deletes the row. If it cannot, the row stays, and ``PromiseKeeper`` does the same when the shard is next acquired.
+
+A stream has at most one row. After a convoy, that row has the entity's appends for all members, in their order.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 import structlog
@@ -46,7 +49,16 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The stamp of the record that committed the transaction."""
 
 
+class _ConvoyBody(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The stored form of a promise with several appends. Release 0.8.0 cannot decode it, and so stores no part of it."""
+
+    start: tuple[int, int, str, int]
+    """The first fields of the first draft, where ``version_of`` looks for them."""
+    bodies: Annotated[list[_Body], msgspec.Meta(min_length=2)]
+
+
 _encode: Final = msgspec.msgpack.Encoder().encode
+_decode_convoy_body: Final = msgspec.msgpack.Decoder(_ConvoyBody).decode
 _decode_body: Final = msgspec.msgpack.Decoder(_Body).decode
 _decode_draft: Final = msgspec.msgpack.Decoder(Append).decode
 
@@ -65,6 +77,33 @@ def committed(promises: Sequence[Promise], record: TransactionRecord, stamp: int
         body = _Body(msgspec.Raw(promise.body), encode_record(record_for(record, index)), stamp)
         result.append(replace(promise, body=_encode(body)))
     return tuple(result)
+
+
+def convoy_body(drafts: Sequence[tuple[bytes, TransactionRecord]], stamp: int) -> bytes:
+    """Return the stored form of an entity's encoded drafts in a convoy, each with the entity's record of its member."""
+    bodies = [_Body(msgspec.Raw(draft), encode_record(record), stamp) for draft, record in drafts]
+    if len(bodies) == 1:
+        return _encode(bodies[0])
+    first = _decode_draft(drafts[0][0])
+    return _encode(_ConvoyBody((first.shard, first.epoch, first.stream, first.expected), bodies))
+
+
+def _bodies_in(body: bytes) -> list[_Body]:
+    try:
+        return [_decode_body(body)]
+    except msgspec.ValidationError:
+        with suppress(*UNDECODABLE):
+            return _decode_convoy_body(body).bodies
+        raise
+
+
+def all_promised(body: bytes) -> list[tuple[Append, TransactionRecord]]:
+    """Decode a stored promise into its appends and their transactions. Raises one of ``UNDECODABLE`` for damage."""
+    found: list[tuple[Append, TransactionRecord]] = []
+    for stored in _bodies_in(body):
+        record = decode_record(stored.record)
+        found.append((completed(_decode_draft(stored.draft), record, stamp=stored.stamp, fulfils=not found), record))
+    return found
 
 
 def promised(body: bytes) -> tuple[Append, TransactionRecord]:

@@ -63,12 +63,22 @@ class CallRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A hash of the handler and the arguments, to detect a reused idempotency key. It may be empty without a key."""
 
 
+class Predecessor(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An earlier member of the same convoy, with one of its shares that has events."""
+
+    id: str
+    share: Share
+
+
 class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The entities, calls and result of one transaction."""
 
     id: str
     shares: tuple[Share, ...]
-    """One item for each entity, in the order in which they ran. The last one's append committed the transaction."""
+    """One item for each entity, in the order in which they ran.
+
+    The last one's append committed the transaction. In a convoy, that append may be a promise like the others.
+    """
     calls: tuple[CallRecord, ...]
     """The calls, in the caller's order."""
     rejected: int | None = None
@@ -76,6 +86,12 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     rejection: bytes = b""
     """That call's rejection, as ``encode_rejection`` returns it."""
     layout: Layout = Layout.FULL
+    follows: tuple[Predecessor, ...] | None = None
+    """``None`` unless a convoy has committed the transaction. The logs do not show the order of a convoy's members.
+
+    A member follows the event before each of its shares that has events. It also follows the members listed here, with
+    which it shares an entity at which one of the two has no events.
+    """
 
     def error(self) -> Rejected | None:
         """Return the rejection, or ``None`` if the transaction took effect."""
@@ -98,6 +114,8 @@ decode_record: Final[Callable[[bytes], TransactionRecord]] = msgspec.msgpack.Dec
 def encode_record(record: TransactionRecord) -> bytes:
     """Encode a record. A full one has the bytes that release 0.3.0 wrote."""
     if record.layout is Layout.FULL:
+        return _encode(astuple(record)[:-2])
+    if record.follows is None:
         return _encode(astuple(record)[:-1])
     return _encode(record)
 
@@ -122,7 +140,7 @@ def record_for(record: TransactionRecord, index: int) -> TransactionRecord:
     calls = [replace(each, share=kept.index(index)) for each in record.calls if each.share == index]
     rejection = record.rejection and _encode((b"", None, decode_outcome(record.rejection).code, (), {}))
     kept_shares = tuple([shares[at] for at in kept])
-    return TransactionRecord(record.id, kept_shares, tuple(calls), record.rejected, rejection, Layout.EXCERPT)
+    return replace(record, shares=kept_shares, calls=tuple(calls), rejection=rejection, layout=Layout.EXCERPT)
 
 
 def _first_writer(shares: Sequence[Share], indexes: range) -> list[int]:
