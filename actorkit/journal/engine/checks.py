@@ -117,7 +117,7 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
             size_bytes += len(event.payload)
         if append.sends or append.reminders or append.lanes or append.settles or append.run:
             why = _outbox_or_run_problem(append, payload_max_bytes)
-        elif not events and append.outcome is None and not append.fulfils and not _is_intent(append):
+        elif not events and append.outcome is None and not append.fulfils and not _only_promises(append):
             why = "there is nothing to store: the append has no event, outcome, message, reminder or run"
         if append.promises:
             why = why or _promise_problem(append, shards)
@@ -176,6 +176,13 @@ def _outbox_or_run_problem(append: Append, payload_max_bytes: int) -> str | None
 def _is_intent(append: Append) -> bool:
     promises = append.promises
     return len(promises) == 1 and promises[0].intent != 0 and promises[0].stream == append.stream
+
+
+def _only_promises(append: Append) -> bool:
+    """Return whether an append without a record is an intent, or the decision of a convoy."""
+    if any(promise.intent for promise in append.promises):
+        return _is_intent(append)
+    return bool(append.promises) and append.key is None
 
 
 def _promise_problem(append: Append, shards: int) -> str | None:

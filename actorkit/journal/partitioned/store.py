@@ -73,7 +73,8 @@ class PartitionedStore(ComposedStore):
 
     @property
     def capabilities(self) -> Capabilities:
-        return replace(self._home.store.capabilities, multi_stream_atomic=False, checks_guards=False)
+        home = self._home.store.capabilities
+        return replace(home, multi_stream_atomic=False, checks_guards=False, joins_appends=False)
 
     @property
     def shards(self) -> int:

@@ -80,6 +80,7 @@ class SingleStore(ComposedStore):
             multi_stream_atomic=True,
             payload_max_bytes=settings.payload_max_bytes,
             checks_guards=True,
+            joins_appends=True,
         )
         self.shards = 0
         self.secret = b""

@@ -83,6 +83,7 @@ class SqliteJournal(ComposedStore):
             multi_stream_atomic=True,
             payload_max_bytes=settings.payload_max_bytes,
             checks_guards=True,
+            joins_appends=True,
         )
         self.shards = 0
         self.generation = 0

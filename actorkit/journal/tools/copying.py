@@ -99,9 +99,12 @@ async def copy_journal(
     await maintenance_of(target).add_rows("head", [(shard.shard, shard.head) for shard in shards])
     await maintenance_of(target).add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
     await logs.forget()
-    await maintenance_of(target).add_rows(
-        "meta", [(b"identity", identity_of(source)), (b"generation", source.generation + 1)]
-    )
+    meta = {
+        b"identity": identity_of(source),
+        b"generation": source.generation + 1,
+        b"convoys_by_default": int(await parts_of(source).convoys_by_default()),
+    }
+    await maintenance_of(target).add_rows("meta", list(meta.items()))
     return True
 
 

@@ -60,6 +60,12 @@ class PromiseSpec(StoreSpec):
     async def promises(self, store: Store) -> Promises:
         return await promises_of(store)
 
+    @pytest_asyncio.fixture
+    async def joining(self, store: Store, promises: Promises) -> Store:
+        if not store.capabilities.joins_appends:
+            pytest.skip("the store lacks the capability joins_appends")
+        return store
+
     async def test_a_journal_that_never_had_a_transaction_has_no_promises(self, store: Store) -> None:
         assert parts_of(store).promises is None or await pending(store) == []
 
@@ -241,3 +247,26 @@ class PromiseSpec(StoreSpec):
             assert await store.append([promising(some_append(0), replace(B, epoch=0))]) == [Outdated((1,))]
         finally:
             await store.close()
+
+    async def test_an_append_with_only_promises_leaves_no_record(self, joining: Store) -> None:
+        guard = Promise(3, 1, "pool/d", GUARD)
+        assert await joining.append([promising(owing(expected=0), B, guard)]) == [Appended(0)]
+        assert await joining.streams("pool", after="", limit=9) == []
+        batch = [some_append(0), promising(owing(expected=1), C), promising(owing(expected=1), guard), some_append(1)]
+        assert await joining.append(batch) == [Appended(1), Appended(1), Appended(1), Appended(2)]
+        assert await pending(joining) == [("pool/b", b"for b"), ("pool/c", b"for c")]
+        assert [each.sequence for each in await joining.read_log(0, after=0, limit=9)] == [1, 2]
+
+    async def test_an_append_with_only_promises_is_checked_as_usual(self, joining: Store) -> None:
+        await joining.append([some_append(0)])
+        batch = [
+            promising(owing(expected=1, epoch=2), B),
+            promising(owing(expected=1), B, replace(C, epoch=2)),
+            promising(owing(expected=1), B, replace(C, epoch=2, body=GUARD)),
+            promising(owing(expected=0), B),
+        ]
+        assert await joining.append(batch) == [Fenced(1), Outdated((2,)), Outdated((2,)), Conflict(1)]
+        keyed = replace(owing(expected=1), key="a key needs a record")
+        wrong = [promising(keyed, B), promising(owing(expected=1), replace(B, intent=1))]
+        assert [type(result) for result in await joining.append(wrong)] == [Refused, Refused]
+        assert await pending(joining) == []
