@@ -54,7 +54,8 @@ Feature: TypeAlias = Literal[
 
 Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
 ``compact_transactions``, ``convoys`` and ``release_0_5``. Every release up to 0.8.0 misreads ``convoys``.
-``release_0_5`` has no data of its own: a program uses it to lock out its releases that ran on actorkit 0.4.0 or earlier.
+``release_0_5`` has no data of its own: a program uses it to lock out its releases that ran on actorkit 0.4.0 or
+earlier.
 """
 
 
@@ -295,7 +296,8 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """True if the append belongs to the one before it, which has the same stream. Only for ``joins_appends``.
 
     Such appends arrive in one batch, and the store commits them in one transaction. If it refuses one, it refuses all.
-    It checks their epochs, promises and sequences one by one, as usual.
+    It checks their epochs, promises and sequences one by one, as usual. One that passes these checks after the append
+    before it has failed gets that append's result, because a stream that is ahead may have the expected sequence.
     """
 
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
+from actorkit.journal.engine.checks import with_joined
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
@@ -52,7 +53,7 @@ class Spoil:
     """A fault that gives ``result`` to the appends that ``which`` selects. The rest of the batch is stored.
 
     ``Refused`` imitates a payload that the store does not accept, and ``Fenced`` a shard that was lost during the
-    batch.
+    batch. Appends that are joined with a selected one get ``result`` too.
     """
 
     def __init__(self, which: Callable[[Append], bool], result: Refused | Fenced) -> None:
@@ -124,8 +125,10 @@ class FaultyJournal(ForwardingStore):
         return await self._fault(batch, fault)
 
     async def _spoil(self, batch: Sequence[Append], spoil: Spoil) -> list[AppendResult]:
-        kept = iter(await self.inner.append([append for append in batch if not spoil.which(append)]))
-        return [spoil.result if spoil.which(append) else next(kept) for append in batch]
+        selected = {n: "" for n, append in enumerate(batch) if spoil.which(append)}
+        spoiled = with_joined(selected, [append.is_joined for append in batch])
+        kept = iter(await self.inner.append([append for n, append in enumerate(batch) if n not in spoiled]))
+        return [spoil.result if n in spoiled else next(kept) for n in range(len(batch))]
 
     async def _fault(self, batch: Sequence[Append], fault: BatchFault) -> list[AppendResult]:
         match fault:

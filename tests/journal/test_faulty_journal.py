@@ -9,6 +9,7 @@ import pytest
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Refused, StoredSnapshot
+from actorkit.testing.contract.promises import joined
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.journal_spec import some_append, take_shards
 
@@ -87,6 +88,12 @@ async def test_one_append_of_a_batch_is_spoilt(journal: FaultyJournal) -> None:
     assert await journal.append(batch) == [Appended(1), Fenced(7), Appended(2)]
     journal.on_append = lambda batch: Spoil(lambda append: append.expected == 2, Refused("too large"))
     assert await journal.append([some_append(2), some_append(3)]) == [Refused("too large"), Conflict(2)]
+
+
+async def test_joined_appends_are_spoilt_together(journal: FaultyJournal) -> None:
+    batch = [*joined(some_append(0), some_append(1), some_append(2)), some_append(0, stream="pool/b")]
+    journal.faults.append(Spoil(lambda append: append.expected == 1, Refused("too large")))
+    assert await journal.append(batch) == [Refused("too large")] * 3 + [Appended(1)]
 
 
 async def test_reads_and_snapshots_fail_on_demand(journal: FaultyJournal) -> None:

@@ -12,6 +12,7 @@ from actorkit.journal.partitioned.partition import crossings_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
 from actorkit.testing.contract.kit import owing, some_append, take_shards
+from actorkit.testing.contract.promises import joined
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
 from actorkit.testing.simulation.store import StoreConnection
 
@@ -148,6 +149,14 @@ async def test_one_payload_of_a_batch_is_refused() -> None:
     batch = [some_append(0, stream=f"pool/{shard}", shard=shard) for shard in range(4)]
     kinds = sorted(type(result).__name__ for result in await connection.append(batch))
     assert kinds == ["Appended", "Appended", "Appended", Refused.__name__]
+
+
+async def test_joined_appends_are_refused_together() -> None:
+    store, connection = await opened()
+    store.faults.refused_payload = 1.0
+    batch = [each for name in "ab" for each in joined(*(some_append(n, stream=f"pool/{name}") for n in range(3)))]
+    kinds = sorted(type(result).__name__ for result in await connection.append(batch))
+    assert kinds == ["Appended"] * 3 + ["Refused"] * 3
 
 
 async def test_a_thief_takes_all_that_an_owner_has_and_keeps_it_until_others_see_that_it_stands_still() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -129,7 +130,25 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
             why = why or _unstorable(append)
         if why is not None:
             refused[n] = why
+    if refused:
+        return with_joined(refused, [append.is_joined for append in batch])
     return refused
+
+
+def joined_ranges(is_joined: Sequence[bool]) -> list[tuple[int, int]]:
+    """Split a batch into the ranges ``(start, end)`` that a store must keep together. See ``Append.is_joined``."""
+    starts = [n for n, joins in enumerate(is_joined) if n == 0 or not joins]
+    return list(pairwise([*starts, len(is_joined)]))
+
+
+def with_joined(refused: dict[int, str], is_joined: Sequence[bool]) -> dict[int, str]:
+    """Extend the reasons for refusing some appends of a batch to the appends that are joined with them."""
+    extended: dict[int, str] = {}
+    for start, end in joined_ranges(is_joined):
+        reasons = [refused[n] for n in range(start, end) if n in refused]
+        if reasons:
+            extended.update(dict.fromkeys(range(start, end), reasons[0]))
+    return extended | refused
 
 
 def _too_large(append: Append, payload_max_bytes: int) -> str | None:

@@ -21,7 +21,7 @@ from typing import Final
 import structlog
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalUnavailable
-from actorkit.journal.engine.checks import leaves_record, refusals
+from actorkit.journal.engine.checks import joined_ranges, leaves_record, refusals
 from actorkit.journal.engine.remembered import Acknowledged, KnownShard, KnownStream, forget_oldest
 from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.postgres.checksums import and_checksums
@@ -207,28 +207,30 @@ class PostgresAppender:
                 # The strict checks find the append at fault. They are slow, so they run only after a failure.
                 pass
         results: list[AppendResult] = []
-        for append in batch:
+        for start, end in joined_ranges([append.is_joined for append in batch]):
             try:
-                results.append(await self._append_alone(append))
+                results += await self._append_alone(batch[start:end])
             except JournalUnavailable as error:
                 if any(isinstance(result, Appended) for result in results):
                     raise AppendUncertain(f"{error} A part of the batch is stored.") from error
                 raise
         return results
 
-    async def _append_alone(self, append: Append) -> AppendResult:
-        """Store one append in its own transaction. If the server rejects it, return that error as the result."""
+    async def _append_alone(self, joined: Sequence[Append]) -> list[AppendResult]:
+        """Store an append and those joined to it in their own transaction. The server's error is the result of each."""
+        result: AppendResult
         try:
-            (result,) = await self._append((append,), strict=True)
+            return await self._append(joined, strict=True)
         except Unstorable as error:
-            return Refused(f"PostgreSQL cannot store it: {error}")
+            result = Refused(f"PostgreSQL cannot store it: {error}")
         except Contradiction as error:
+            append = joined[0]
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
-            return JournalCorrupt(
+            result = JournalCorrupt(
                 f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
                 "journal verify`."
             )
-        return result
+        return [result] * len(joined)
 
     async def _append(self, batch: Sequence[Append], *, strict: bool) -> list[AppendResult]:
         rejected = refusals(

@@ -99,6 +99,8 @@ class Plan:
                 results.append(Outdated(outdated))
             elif append.expected != stream.sequence and (append.expected != ANY or append.events):
                 results.append(Conflict(stream.sequence))
+            elif append.is_joined and results and not isinstance(results[-1], Appended):
+                results.append(results[-1])
             elif append.settles is not None and not self._acknowledge(n, append):
                 results.append(Gone())
             else:

@@ -17,7 +17,7 @@ from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals, split_outcome
+from actorkit.journal.engine.checks import joined_ranges, leaves_record, note_run, outdated, refusals, split_outcome
 from actorkit.journal.engine.checksums import (
     command_checksum,
     event_checksum,
@@ -97,27 +97,30 @@ class SqliteAppender:
                 if db.in_transaction:
                     db.execute("ROLLBACK")
                 db.execute("BEGIN IMMEDIATE")
-        return [self._append_alone(db, append) for append in batch]
+        ranges = joined_ranges([append.is_joined for append in batch])
+        return [result for start, end in ranges for result in self._append_alone(db, batch[start:end])]
 
     def _append_checked(self, db: sqlite3.Connection, batch: Sequence[Append]) -> list[AppendResult]:
         """Append the batch with strict checks, which reject an append with invalid text or a number beyond 64 bits."""
         return self._append(db, batch, strict=True)
 
-    def _append_alone(self, db: sqlite3.Connection, append: Append) -> AppendResult:
-        """Store one append in a savepoint, so that a violated constraint does not affect the rest of its batch."""
+    def _append_alone(self, db: sqlite3.Connection, joined: Sequence[Append]) -> list[AppendResult]:
+        """Store an append and those joined to it in a savepoint, so that a violated constraint affects no others."""
         db.execute("SAVEPOINT alone")
         try:
-            (result,) = self._append(db, (append,), strict=True, or_roll_back=False)
+            results = self._append(db, joined, strict=True, or_roll_back=False)
         except sqlite3.IntegrityError as error:
             self.forget()
             db.execute("ROLLBACK TO alone")
-            result = JournalCorrupt(
+            append = joined[0]
+            corrupt = JournalCorrupt(
                 f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
                 "journal verify`."
             )
+            results = [corrupt] * len(joined)
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
         db.execute("RELEASE alone")
-        return result
+        return results
 
     def _append(
         self, db: sqlite3.Connection, batch: Sequence[Append], *, strict: bool = False, or_roll_back: bool = True
@@ -161,6 +164,9 @@ class SqliteAppender:
             stream = self._streams[append.stream]
             if append.expected != stream.sequence and (append.expected != ANY or append.events):
                 results.append(Conflict(stream.sequence))
+                continue
+            if append.is_joined and results and not isinstance(results[-1], Appended):
+                results.append(results[-1])
                 continue
             first_in_lanes = False
             if outbox is not None:

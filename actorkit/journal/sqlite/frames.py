@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable
+from actorkit.journal.engine.checks import with_joined
 from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Gone, Outdated, Refused
 from actorkit.journal.settings import SqliteSettings
 
@@ -57,6 +58,7 @@ _ERRORS: dict[str, type[JournalError]] = {
     for error in (AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable)
 }
 _ENCODING_ERRORS = (UnicodeEncodeError, OverflowError, TypeError, msgspec.ValidationError)
+_IS_JOINED: Final = Append.__struct_fields__.index("is_joined")
 _decoder = msgspec.msgpack.Decoder(list[Append | str])
 
 
@@ -80,7 +82,7 @@ def frame_batch(batch: Sequence[Append]) -> bytes:
     try:
         return frame(batch)
     except _ENCODING_ERRORS:
-        return frame([_as_read(append) for append in batch])
+        return frame(_all_as_read(batch, [append.is_joined for append in batch]))
 
 
 def decode_batch(content: bytes) -> list[Append | str]:
@@ -88,10 +90,18 @@ def decode_batch(content: bytes) -> list[Append | str]:
     try:
         return _decoder.decode(content)
     except msgspec.ValidationError:
-        return [_as_read(append) for append in msgspec.msgpack.decode(content, type=list[msgspec.Raw])]
+        batch = msgspec.msgpack.decode(content, type=list[list[msgspec.Raw]])
+        return _all_as_read(batch, [bool(msgspec.msgpack.decode(fields[_IS_JOINED])) for fields in batch])
 
 
-def _as_read(append: Append | msgspec.Raw) -> Append | str:
+def _all_as_read(batch: Sequence[Append | list[msgspec.Raw]], is_joined: Sequence[bool]) -> list[Append | str]:
+    """Replace each append that cannot cross the pipe, and those joined with it, by an error message."""
+    read = [_as_read(append) for append in batch]
+    refused = with_joined({n: each for n, each in enumerate(read) if isinstance(each, str)}, is_joined)
+    return [refused.get(n, each) for n, each in enumerate(read)]
+
+
+def _as_read(append: Append | list[msgspec.Raw]) -> Append | str:
     try:
         # A key may be of a subclass of str.
         return _decoder.decode(msgspec.msgpack.encode([append], enc_hook=str.__str__))[0]

@@ -52,6 +52,10 @@ def fulfilling(append: Append) -> Append:
     return replace(append, fulfils=True)
 
 
+def joined(first: Append, *others: Append) -> list[Append]:
+    return [first, *(replace(each, is_joined=True) for each in others)]
+
+
 @pytest.mark.asyncio
 class PromiseSpec(StoreSpec):
     """The tests that a ``Store`` must pass if it has the part ``Promises``."""
@@ -270,3 +274,50 @@ class PromiseSpec(StoreSpec):
         wrong = [promising(keyed, B), promising(owing(expected=1), replace(B, intent=1))]
         assert [type(result) for result in await joining.append(wrong)] == [Refused, Refused]
         assert await pending(joining) == []
+
+    async def test_joined_appends_are_stored_like_others(self, joining: Store) -> None:
+        guarded = promising(some_append(0), replace(B, body=GUARD))
+        deciding = joined(promising(owing(expected=0), B), guarded, outcome_of(1, b"no", key="k"))
+        assert await joining.append(deciding) == [Appended(0), Appended(1), Appended(2)]
+        assert await pending(joining) == [("pool/b", b"for b")]
+        first, second = (some_append(n, stream="pool/b", shard=1) for n in range(2))
+        assert await joining.append(joined(fulfilling(first), second)) == [Appended(1), Appended(2)]
+        assert await pending(joining) == []
+
+    @pytest.mark.parametrize("place", range(3))
+    @pytest.mark.parametrize("flaw", ["size", "text", "number"])
+    async def test_joined_appends_are_refused_together(self, joining: Store, flaw: str, place: int) -> None:
+        run = joined(promising(some_append(0), B), outcome_of(1, b"no", key="k"), outcome_of(1, b"no", key="l"))
+        run[place] = {
+            "size": replace(run[place], metadata=bytes(joining.capabilities.payload_max_bytes + 1)),
+            "text": replace(run[place], key="\ud800"),
+            "number": replace(run[place], time_us=1 << 63),
+        }[flaw]
+        before, after = (joined(*(some_append(n, stream=name) for n in range(2))) for name in ("pool/y", "pool/z"))
+        results = await joining.append([*before, *run, *after])
+        assert [type(result) for result in results] == [Appended] * 2 + [Refused] * 3 + [Appended] * 2
+        assert [each.stream for each in await joining.read_log(0, after=0, limit=9)] == ["pool/y"] * 2 + ["pool/z"] * 2
+        assert await pending(joining) == []
+
+    async def test_joined_appends_are_not_stored_after_one_that_has_failed(self, joining: Store) -> None:
+        await joining.append([some_append(0)])
+        old = replace(B, epoch=7)
+        guarded = promising(some_append(1), replace(old, body=GUARD))
+        cases = [
+            (joined(some_append(1, epoch=2), some_append(2, epoch=2)), [Fenced(1), Fenced(1)]),
+            (joined(promising(some_append(1), old), some_append(2)), [Outdated((1,)), Conflict(1)]),
+            (joined(promising(owing(expected=1), old), guarded), [Outdated((1,))] * 2),
+            (joined(promising(owing(expected=1), old), some_append(1)), [Outdated((1,))] * 2),
+            (joined(owing(settles=Settlement("pool/z", 1 << 12)), some_append(1)), [Gone()] * 2),
+            # The stream is one event ahead, so it has the sequence that the second append expects.
+            (joined(promising(some_append(0), B), some_append(1), outcome_of(1, b"no", key="k")), [Conflict(1)] * 3),
+        ]
+        for batch, expected in cases:
+            assert await joining.append(batch) == expected
+        assert len(await joining.read_log(0, after=0, limit=9)) == 1
+        assert await pending(joining) == []
+
+    async def test_joined_appends_are_fenced_with_a_part_that_lacks_its_promise(self, joining: Store) -> None:
+        batch = joined(fulfilling(owing(expected=0)), some_append(0), outcome_of(1, b"no", key="k"))
+        assert [type(result) for result in await joining.append(batch)] == [Fenced] * 3
+        assert await joining.read_log(0, after=0, limit=9) == []

@@ -7,12 +7,14 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
+from actorkit.errors import JournalCorrupt
 from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.migrations import REVISIONS
-from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise, Reminder
+from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise, Refused, Reminder
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import some_append, take_shards
+from actorkit.testing.contract.promises import joined
 from tests.journal.postgres.kit import asking
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until
@@ -214,3 +216,16 @@ async def test_a_bloated_table_is_read_in_several_statements_with_the_same_pages
         for start, after in enumerate([(-1, ""), *keys]):
             page = await parts_of(store).promises.read_promises([3, 2, 1, 0], after=after, limit=3)
             assert [(each.shard, each.stream) for each in page] == keys[start : start + 3]
+
+
+@pytest.mark.parametrize(
+    ("flaw", "result"), [("CHECK (1 / (sequence - 3) < 9)", Refused), ("CHECK (sequence <> 3)", JournalCorrupt)]
+)
+async def test_joined_appends_fail_together_if_the_server_rejects_one(postgres, schema, flaw, result):
+    async with nodes(postgres.url, schema, 1) as (store,), asking(postgres, schema) as connection:
+        await connection.execute(f"ALTER TABLE record ADD {flaw}")
+        harmed = joined(committing(), *(some_append(n, stream="pool/last-0") for n in (1, 2)))
+        got = await store.append([*harmed, *joined(some_append(0), some_append(1))])
+        assert [type(each) for each in got] == [result] * 3 + [Appended] * 2
+        assert await promised(store) == set()
+        assert [each.stream for each in await store.read_log(0, after=0, limit=9)] == ["pool/a"] * 2

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.protocols import Appended, AppendResult, Conflict, Fenced, Gone, Outdated, Refused
@@ -22,6 +23,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.frames import Receipt, receipt_of, results_of
 from actorkit.testing.contract.journal import JournalSpec
 from actorkit.testing.contract.kit import MakeStore, some_append
+from actorkit.testing.contract.promises import joined
 from tests.journal.sqlite.append_processes import SHARDS, opened, patched_process, process_of, restart, sequences
 
 pytestmark = [
@@ -48,6 +50,19 @@ async def journal(file: Path) -> AsyncIterator[SqliteJournal]:
     journal = await opened(file)
     yield journal
     await journal.close()
+
+
+@pytest.mark.parametrize("place", range(2))
+@pytest.mark.parametrize("key", ["\ud800", 7], ids=["not-encoded", "not-decoded"])
+async def test_joined_appends_cross_the_pipe_together_or_not_at_all(
+    journal: SqliteJournal, key: Any, place: int
+) -> None:
+    broken = joined(some_append(0), some_append(1))
+    broken[place] = replace(broken[place], key=key)
+    before, after = (joined(*(some_append(n, stream=name) for n in range(2))) for name in ("pool/y", "pool/z"))
+    got = await journal.append([*before, *broken, *after])
+    assert [type(result) for result in got] == [Appended, Appended, Refused, Refused, Appended, Appended]
+    assert await sequences(journal) == []
 
 
 async def test_it_starts_once_appends_come_in_large_batches_and_goes_on_where_the_thread_was(file: Path) -> None:

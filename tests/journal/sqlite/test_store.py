@@ -29,7 +29,8 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite import connection as sqlite_connection
 from actorkit.journal.sqlite import lock as sqlite_lock
 from actorkit.journal.sqlite import snapshots as sqlite_snapshots
-from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
+from actorkit.testing.contract.kit import outcome_of, owing, some_append, take_shards
+from actorkit.testing.contract.promises import C, joined, pending, promising
 
 SHARDS = 4
 ROOT = Path(__file__).parents[3]
@@ -574,6 +575,20 @@ async def test_a_contradiction_in_the_file_harms_only_the_appends_that_meet_it(j
         assert await sequences(journal, "pool/c") == list(range(1, n + 1))
     log = await journal.read_log(0, after=0, limit=10)
     assert [record.position for record in log] == [1, 2, 3]
+
+
+async def test_a_contradiction_in_the_file_fails_joined_appends_together(journal: SqliteJournal) -> None:
+    await journal.append([some_append(0, stream="pool/b", shard=1)])
+    await journal._database.write(lambda db: db.execute("UPDATE shard SET head = 0 WHERE shard = 1"))
+    await journal.close()
+    await journal.open(None)
+    # The first of these has no record, so it could be stored alone.
+    deciding = promising(owing(stream="pool/b", shard=1, expected=1), C)
+    harmed = joined(deciding, some_append(1, stream="pool/b", shard=1))
+    got = await journal.append([*harmed, *joined(some_append(0), some_append(1))])
+    assert [type(result) for result in got] == [JournalCorrupt, JournalCorrupt, Appended, Appended]
+    assert await pending(journal) == []
+    assert await sequences(journal) == [1, 2]
 
 
 async def test_what_cannot_be_represented_is_not_found(journal: SqliteJournal) -> None:
