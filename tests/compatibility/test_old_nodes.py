@@ -193,6 +193,7 @@ async def is_refused_at_start(released, url):
         *((each, {"0.1.1", "0.2.0"}) for each in ("packing", "transactions", "workers")),
         ("compact_transactions", {"0.1.1", "0.2.0", "0.3.0"}),
         ("release_0_5", {"0.1.1", "0.2.0", "0.3.0", "0.4.0"}),
+        ("convoys", {"0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"}),
     ],
 )
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)

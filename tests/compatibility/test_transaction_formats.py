@@ -6,6 +6,7 @@ only at the end, with defaults, and keep these bytes readable.
 """
 
 import asyncio
+import inspect
 import json
 from datetime import timedelta
 from pathlib import Path
@@ -17,7 +18,9 @@ from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, Unava
 from actorkit._util.clock import SystemClock
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Append, Appended, Promise
+from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.kit import OWNER, take_shards
+from actorkit.testing.contract.promises import pending
 from actorkit.transactions.hop_handlers import HOPS
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Request, Stop, Verdict
 from actorkit.transactions.promises import committed, encode_draft, promised
@@ -30,6 +33,8 @@ from actorkit.transactions.records import (
     encode_record,
     record_for,
 )
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+from tests.compatibility.old_programs import old, opened
 from tests.support.waiting import until
 
 RECORDED = Path(__file__).parent / "transactions.json"
@@ -138,9 +143,10 @@ def test_the_records_of_a_compact_transaction_have_these_bytes():
 def test_a_promise_has_the_recorded_bytes():
     for promise in (each for commit in commits() for each in commit.promises):
         draft, record, stamp = msgspec.msgpack.decode(promise.body, type=tuple[Append, bytes, int])
-        *fields, outcome_record = msgspec.msgpack.decode(encode_draft(draft), type=list[msgspec.Raw])
-        # The recorded bytes are those of release 0.5.0, which lacks this last field.
+        *fields, outcome_record, is_joined = msgspec.msgpack.decode(encode_draft(draft), type=list[msgspec.Raw])
+        # The recorded bytes are those of release 0.5.0, which lacks these last fields.
         assert bytes(outcome_record) == msgspec.msgpack.encode(None)
+        assert bytes(is_joined) == msgspec.msgpack.encode(False)
         sent = msgspec.structs.replace(promise, body=msgspec.msgpack.encode(fields))
         assert committed([sent], decode_record(record), stamp) == (promise,)
         assert promised(promise.body)[0].stream == promise.stream
@@ -169,6 +175,44 @@ async def test_a_node_completes_the_recorded_transactions_and_knows_their_keys()
         assert raised.value.call_index == 1
         assert [await system.get(Safe, id).balance() for id in "abcde"] == [-5, 0, 5, 0, 0]
         await until(has_tips)
+
+
+OLD_READER = """
+import asyncio, sys
+from datetime import timedelta
+from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
+
+{}
+
+async def main():
+    async with ActorSystem(sys.argv[1]) as system:
+        print("balances", [await system.get(Safe, id).balance() for id in "abc"], flush=True)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+async def test_the_previous_release_fulfils_the_promises_of_a_lone_transaction(tmp_path):
+    """The drafts have every field that ``Append`` has now."""
+    commit, promises = commits()[0], []
+    for promise in commit.promises:
+        draft, record, stamp = msgspec.msgpack.decode(promise.body, type=tuple[Append, bytes, int])
+        sent = msgspec.structs.replace(promise, body=encode_draft(draft))
+        promises += committed([sent], decode_record(record), stamp)
+    store, url = SqliteJournal(tmp_path / "journal.db"), f"sqlite:///{tmp_path}/journal.db"
+    await store.open(SHARDS)
+    await store.use_feature("transactions")
+    await take_shards(store, range(SHARDS))
+    await store.append([msgspec.structs.replace(commit, promises=tuple(promises))])
+    assert len(await pending(store)) == 2
+    await store.depart(OWNER)
+    await store.close()
+    program = OLD_READER.format("\n".join(map(inspect.getsource, (Moved, Cents, TooMuch, Safe))))
+    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "released"), program, url) as node:
+        assert b"balances [-5, 0, 5]" in node.said
+    async with opened(url) as store:
+        assert await pending(store) == []
 
 
 async def _record():
