@@ -32,11 +32,12 @@ the rule of ``backlog.py``. Otherwise the queue would stay as long as the deadli
 shedding cannot prevent that, because a waiting transaction costs the node nothing. After half a minute, another
 transaction must give up first. Callers that only retry would otherwise keep the rejections going forever.
 
-Three kinds of transaction are treated differently:
+Four kinds of transaction are treated differently:
 
 - One whose attempt was aborted goes first, because it hardly has the time to wait twice. With a busy entity it does
   not: it may be aborted again and again, and would take the turns of unrelated transactions.
-- Those that share two busy entities have a queue of their own, and run four at a time. More of them would only wait at
+- Those that ride in convoys have one queue of their own, with the highest limit. More of them share more commits.
+- Others that share two busy entities have a queue of their own, and run four at a time. More of them would only wait at
   the entity that is held, hold others meanwhile, and keep an order that the load has outdated.
 - One that needs a silent partition takes no turn. It enters the queue again after a pause.
 """
@@ -59,6 +60,8 @@ if TYPE_CHECKING:
 Bottleneck: TypeAlias = frozenset[str]
 """The two busiest entities of a transaction, if both are busy. Otherwise it is empty."""
 
+CONVOYS: Final[Bottleneck] = frozenset({""})
+"""Stands for the bottlenecks of all transactions that ride in convoys. No entity has this name."""
 RUNNING_MAX: Final = 256
 _RUNNING_MIN: Final = 16
 _SLOW_SHARE_OF_HOLD: Final = 0.75
@@ -225,7 +228,7 @@ class Admission:
     @property
     def is_at_limit(self) -> bool:
         """True if transactions wait for the node's limits, and not for a bottleneck."""
-        return bool(self._queues[frozenset()].waiting)
+        return bool(self._queues[frozenset()].waiting or (CONVOYS in self._queues and self._queues[CONVOYS].waiting))
 
     def enter(self, applicant: Applicant) -> None:
         if self._outages.are_possible and (why := applicant.outage()):
@@ -300,6 +303,8 @@ class Admission:
 
     def _has_room(self, applicant: Applicant, turn: Bottleneck, queue: _Queue) -> bool:
         running = len(queue.new) + len(queue.old)
+        if turn == CONVOYS:
+            return running < self._running_max
         if turn:
             return running < _AT_BOTTLENECK_MAX
         if running >= self._limit:

@@ -38,6 +38,10 @@ class Kind:
     """True for a transaction of ``transact``. Its calls may be checks, and its reply is the transaction's record."""
     is_hop: bool = False
     """True if the call carries a transaction to an entity. It may hold the entity, and later calls may overtake it."""
+    has_members: bool = False
+    """True if the call carries a convoy of transactions, each with its own key and append."""
+    passes_queue: bool = False
+    """True if an active entity answers the call at once, even while it is held. The call must not read the state."""
     is_forwarded: bool = False
     """True if the call is made on behalf of an earlier call, so that its fence is not the sending node's own."""
     is_sharded: bool = False
@@ -58,3 +62,5 @@ FIRST_HOP: Final = Kind(name="transaction", writes=True, is_hop=True)
 """The kind of the call that carries a transaction from its coordinator to its first entity."""
 NEXT_HOP: Final = Kind(name="transaction", writes=True, is_hop=True, is_forwarded=True)
 READING_HOP: Final = Kind(name="snapshot", writes=False, is_hop=True)
+CONVOY_HOP: Final = Kind(name="transaction", writes=True, is_hop=True, has_members=True, is_forwarded=True)
+PASSING_HOP: Final = Kind(name="snapshot", writes=False, is_hop=True, passes_queue=True)

@@ -8,11 +8,12 @@ Nodes exchange these types. Add fields only at the end, with defaults.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from actorkit.errors import CallError, Unavailable
 from actorkit.ids import PersistenceId
@@ -53,15 +54,19 @@ class Stop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The entity's load level, as the caller's node knew it. A negative number stands for 0; see ``order.by_node``."""
     stream: str
     requests: tuple[Request, ...]
+    node: int = 0
+    """If set, this number orders the entity among those of its level, before its name; see ``order.busy_by_node``."""
 
     @property
     def rank(self) -> Rank:
+        if self.node:
+            return self.level, f"{self.node:09x}{self.stream}"
         return self.level, self.stream
 
     @property
     def has_only_checks(self) -> bool:
         # The requests are in the order of their indexes.
-        return self.requests[-1].index < 0
+        return bool(self.requests) and self.requests[-1].index < 0
 
 
 class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -102,10 +107,27 @@ class CheckedHop(Hop, frozen=True, array_like=True, gc=False):
     """For each read and check, by its index: ``READ``, or the fingerprint that its outcome must have."""
 
 
+class Fate(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What the trip of a convoy means for one member."""
+
+    what: Literal["stored", "unstored", "again", "deferred", "alone"]
+    """
+    - ``stored``: it has taken effect, or its rejection is stored with its key.
+    - ``unstored``: it is rejected, and that is not remembered.
+    - ``again``: it has run everywhere, but its result does not stand. It takes the next trip.
+    - ``deferred``: the trip had no time or no room for it. It takes the next one.
+    - ``alone``: it needs the protocol of a lone transaction.
+    """
+    rejected: int | None = None
+    """The index of the call that was rejected."""
+    record: TransactionRecord | None = None
+    """Its result, if that stands."""
+
+
 class Verdict(msgspec.Struct, frozen=True):
     """How a transaction ended: with a record, or with an error and certainly without any effect.
 
-    The one exception is the error ``OutcomeUnknown``, which only a ``Reader`` sends.
+    The one exception is the error ``OutcomeUnknown``, which only a ``Reader`` or a convoy sends.
     """
 
     record: TransactionRecord | None = None
@@ -122,6 +144,8 @@ class Verdict(msgspec.Struct, frozen=True):
     """The load level of each visited entity whose ``Stop`` had another."""
     is_recalled: bool = False
     """True if ``record`` comes from an entity's stored keys, so that it may be that of another attempt."""
+    fates: tuple[Fate, ...] = ()
+    """A convoy has a fate for each member instead of a ``record``."""
 
     @property
     def is_partial(self) -> bool:
@@ -129,9 +153,28 @@ class Verdict(msgspec.Struct, frozen=True):
         return self.is_recalled and self.record is not None and self.record.layout is not Layout.FULL
 
 
+def stops_of(
+    ranks: Sequence[Rank], requests: Mapping[str, Sequence[Request]], nodes: Mapping[str, int]
+) -> tuple[Stop, ...]:
+    """Return the stops in this order. ``nodes`` is the argument of ``order.busy_by_node``, or empty."""
+    if nodes:
+        return tuple([Stop(level, each, tuple(requests[each]), nodes.get(each, 0)) for level, each in ranks])
+    return tuple([Stop(level, stream, tuple(requests[stream])) for level, stream in ranks])
+
+
 def again(stream: str, why: str) -> Verdict:
     """Return the verdict that makes the coordinator run a transaction again. ``why`` is for the last attempt."""
     return Verdict(error=Unavailable(stream, why), try_again=True)
+
+
+def record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
+    """Return the result of a transaction, given its hop after the last entity."""
+    shares = hop.shares
+    calls = [call for _, call in sorted(hop.calls)]
+    if hop.rejected is not None:
+        shares = tuple(replace(each, events=0) for each in shares)
+        calls = [replace(each, reply=b"") for each in calls]
+    return TransactionRecord(id, shares, tuple(calls), hop.rejected, hop.rejection, layout)
 
 
 def stored_verdict(outcome: CommandOutcome) -> Verdict:
@@ -149,6 +192,7 @@ class _SentVerdict(msgspec.Struct, frozen=True, array_like=True, gc=False):
     outdated: tuple[int, ...]
     levels: dict[str, int]
     is_recalled: bool
+    fates: tuple[Fate, ...] = ()
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -159,14 +203,15 @@ _decode_sent: Final = msgspec.msgpack.Decoder(_SentVerdict).decode
 def _encode_verdict(verdict: Verdict) -> bytes:
     failure = None if verdict.error is None else failure_of(verdict.error, "")
     fields = verdict.encoded, failure, verdict.index, verdict.try_again, verdict.outdated, verdict.levels
-    return _encode(_SentVerdict(*fields, verdict.is_recalled))
+    return _encode(_SentVerdict(*fields, verdict.is_recalled, verdict.fates))
 
 
 def _decode_verdict(encoded: bytes) -> Verdict:
     sent = _decode_sent(encoded)
     record = decode_record(sent.record) if sent.record else None
     error = None if sent.failure is None else sent.failure.error()
-    return Verdict(record, sent.record, error, sent.index, sent.try_again, sent.outdated, sent.levels, sent.is_recalled)
+    rest = sent.index, sent.try_again, sent.outdated, sent.levels, sent.is_recalled, sent.fates
+    return Verdict(record, sent.record, error, *rest)
 
 
 class _VerdictEncoding(Encoding):
@@ -175,7 +220,7 @@ class _VerdictEncoding(Encoding):
         self.decode = _decode_verdict
 
 
-class _HopSignature(Signature):
+class HopSignature(Signature):
     """Encodes a hop without the checks of users' values. All hops of one transaction have the same digest."""
 
     def __init__(self) -> None:
@@ -210,4 +255,4 @@ class _HopSignature(Signature):
         return stored == bound[0].digest
 
 
-HOP_SIGNATURE: Final[Signature] = _HopSignature()
+HOP_SIGNATURE: Final[Signature] = HopSignature()

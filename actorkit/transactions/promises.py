@@ -50,7 +50,7 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _ConvoyBody(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The stored form of a promise with several appends. Release 0.8.0 cannot decode it, and so stores no part of it."""
+    """The stored form of a promise with several appends. Release 0.8.0 cannot decode it, so it stores no part."""
 
     start: tuple[int, int, str, int]
     """The first fields of the first draft, where ``version_of`` looks for them."""
@@ -113,7 +113,9 @@ def promised(body: bytes) -> tuple[Append, TransactionRecord]:
     return completed(_decode_draft(stored.draft), record, stamp=stored.stamp, fulfils=True), record
 
 
-def completed(draft: Append, record: TransactionRecord, *, stamp: int, fulfils: bool) -> Append:
+def completed(
+    draft: Append, record: TransactionRecord, *, stamp: int, fulfils: bool, is_joined: bool = False
+) -> Append:
     """Return an entity's append as it is stored, given the entity's ``record`` of the transaction."""
     if record.rejected is not None:
         draft = replace(draft, events=(), sends=(), reminders=(), lanes=(), forms=(), origin=None)
@@ -123,6 +125,7 @@ def completed(draft: Append, record: TransactionRecord, *, stamp: int, fulfils: 
         metadata=encode_metadata(replace(decode_metadata(draft.metadata), stamp=stamp)),
         outcome=with_transaction(draft.outcome, encode_record(record), record.rejection),
         fulfils=fulfils,
+        is_joined=is_joined,
     )
 
 
@@ -191,15 +194,24 @@ class PromiseKeeper:
             if not result.done():
                 result.set_result(outcome)
 
+        def landed_early(outcome: AppendResult | JournalError) -> None:
+            if not isinstance(outcome, Appended):
+                landed(outcome)
+
+        appends: list[Append] = []
         try:
-            stored = _decode_body(promise.body)
-            draft = replace(_decode_draft(stored.draft), epoch=epoch)
-            record = decode_record(stored.record)
-            services.stamps.observe(stored.stamp)
-            append = completed(draft, record, stamp=services.stamps.next(draft.time_us), fulfils=True)
-            services.writers[promise.shard].submit(append, landed)
+            for stored in _bodies_in(promise.body):
+                draft = replace(_decode_draft(stored.draft), epoch=epoch)
+                record = decode_record(stored.record)
+                services.stamps.observe(stored.stamp)
+                stamp = services.stamps.next(draft.time_us)
+                appends.append(completed(draft, record, stamp=stamp, fulfils=not appends, is_joined=bool(appends)))
         except UNDECODABLE as error:
             landed(JournalCorrupt(f"it cannot be decoded: {error}"))
+            return result
+        for append in appends[:-1]:
+            services.writers[promise.shard].submit(append, landed_early)
+        services.writers[promise.shard].submit(appends[-1], landed)
         return result
 
     def served(self, shard: ShardOwnership) -> list[str]:

@@ -55,7 +55,8 @@ class Rollback:
             return self._restore_state()
         if entity.sequence == self.version and not has_failed:
             return True
-        if self.log is not None and entity.undo(self.log, self.version):
+        # In a convoy, a later member may have been undone by a copy. The log then refers to the discarded state.
+        if self.log is not None and self.log.state is entity.state and entity.undo(self.log, self.version):
             return True
         if self._copy is not None and not has_failed:
             with suppress(Exception):

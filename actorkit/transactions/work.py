@@ -20,7 +20,6 @@ from actorkit.persistence.failures import NOT_ACCEPTED
 from actorkit.persistence.handling.appends import append_of
 from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
-from actorkit.persistence.recovering.kept_state import Change
 from actorkit.spans import tracing
 from actorkit.transactions.api import SIZE_MAX_BYTES
 from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of
@@ -48,7 +47,6 @@ class Work:
         "_failed",
         "_hop",
         "_rollback",
-        "change",
         "decision",
         "draft",
         "failure",
@@ -56,7 +54,7 @@ class Work:
         "views",
     )
 
-    def __init__(self, entity: Entity, call: Call[Any]) -> None:
+    def __init__(self, entity: Entity, call: Call[Any], time_us: int) -> None:
         """Prepare to run the calls that the hop ``call`` has for this entity."""
         self._entity = entity
         self._call = call
@@ -71,14 +69,12 @@ class Work:
             if requests and requests[-1].index >= 0:
                 handlers = [each.handler for each in requests]
         self._rollback = Rollback(entity, handlers)
-        self.decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
+        self.decision = Decision(entity, call, time_us)
         self.decision.undo = self._rollback.log
         self._emitters: list[str] = []
         """The handlers that have emitted events, each once."""
         self.version = entity.sequence
         """The entity's version before the calls."""
-        self.change: Change | None = None
-        """What the calls have done to the state, once they have run."""
         self.draft: Append | None = None
         """The entity's append, without the transaction's result. ``None`` if the transaction will store nothing."""
         self.views: Sequence[tuple[str, Any]] = ()
@@ -115,10 +111,11 @@ class Work:
             self._report(error, next(each.handler for each in self._hop.stops[0].requests if each.index == index))
         return error
 
-    def run(self, *, stores_share: bool = True) -> Hop:
+    def run(self, *, stores_share: bool = True, is_held: bool = False) -> Hop:
         """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it.
 
-        ``stores_share`` is false for a ``Reader``, which a stored transaction does not name.
+        ``stores_share`` is false for a ``Reader``, which a stored transaction does not name. In a convoy, the entity
+        ``is_held``, and so makes a promise, even if it is the transaction's last.
         """
         entity = self._entity
         decision = self.decision
@@ -163,7 +160,7 @@ class Work:
         elif self._call.handler.kind.writes:
             body = self._make_draft(is_rejected=hop.rejected is not None)
             size_bytes += len(body)
-            if stops:
+            if stops or is_held:
                 promises = (*promises, Promise(entity.shard.number, entity.shard.epoch, entity.stream, body))
         if size_bytes + len(hop.rejection) > SIZE_MAX_BYTES:
             why = (
@@ -171,8 +168,6 @@ class Work:
                 "bytes. Split the work into several transactions"
             )
             self.failure = HandlerFailed(entity.stream, why)
-        has_failed = self._failed is not None or self.failure is not None
-        self.change = Change(self.version, decision.events, decision.undo, has_failed)
         if self._has_run_unlogged():
             entity.unlogged_at = self.version
         shares = hop.shares

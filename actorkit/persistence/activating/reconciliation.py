@@ -122,10 +122,13 @@ def sort_answers(answers: Iterable[Answer], sequence: int) -> Reconciled:
         elif answer.refused:
             saw_lost_events = lost
             refused_keys.add(answer.call.key)
+            if append is not None:
+                # In a convoy, this is the key of a member.
+                refused_keys.add(append.key)
             error = HandlerFailed(str(answer.call.pid), f"the journal rejected the command's changes: {answer.refused}")
             true.append(Answer(answer.call, None, error, 0))
         else:
-            answer.durable = answer.durable or append is None or bool(append.events) or append.fulfils
+            answer.durable = answer.durable or append is None or bool(append.events) or answer.is_promised
             true.append(answer)
     answered = {answer.call for answer in true if answer.is_last}
     # If the activation ended in the middle of a delivery, its other messages must still be handled.
@@ -178,6 +181,7 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
     """
     assert entity.waiting is not None
     entity.waiting.extendleft(reversed(reconciled.again))
+    joined: list[Answer] = []
     for answer in reconciled.true:
         if answer.durable or answer.append is None:
             entity.gate.hold(answer)
@@ -193,7 +197,11 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
         )
         if append.key is not None and entity.deduplicator is None and not entity.ended:
             entity.new_deduplicator()
-        entity.gate.commit(answer.retried_with(append))
+        joined.append(answer.retried_with(append))
+        # The appends of a convoy were lost together, and are stored together.
+        if answer.is_last or not answer.call.handler.kind.has_members:
+            entity.gate.commit_joined(joined)
+            joined = []
     entity.gate.send_ready()
 
 

@@ -50,6 +50,13 @@ class JournalFeatures:
         """Return True if records that need the feature may be appended now."""
         return self._used.get(feature) == self._home.generation
 
+    def first_off(self, features: tuple[Feature, ...]) -> Feature | None:
+        """Return the first of these features that is not on, if any."""
+        for feature in features:
+            if self._used.get(feature) != self._home.generation:
+                return feature
+        return None
+
     def may_try(self, feature: Feature) -> bool:
         """Return False if the journal has recently rejected the feature."""
         return feature not in self._rejected_until_s or self._now_s() >= self._rejected_until_s[feature]
@@ -65,7 +72,8 @@ class JournalFeatures:
     async def turn_on(self, feature: Feature) -> str:
         """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""
         try:
-            if feature not in ("transactions", "compact_transactions") and parts_of(self._store).removals is None:
+            is_of_transactions = feature in ("transactions", "compact_transactions", "convoys")
+            if not is_of_transactions and parts_of(self._store).removals is None:
                 raise ConfigurationError(
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."

@@ -75,6 +75,14 @@ class Deduplicator:
             self._gate.answer_from_memory(call, *_first_answer(call, recalled), self._entity.sequence)
         return "answered"
 
+    def check_members(self, convoy: Call[Any], members: list[Call[Any]]) -> list[bool] | None:
+        """Return whether the key of each member of a convoy is new, or ``None`` if the convoy waits as in ``check``."""
+        are_new = self.keys.are_new(members)
+        if are_new is None:
+            self.keys.members = members
+            self._start_look_up(convoy)
+        return are_new
+
     def forget_look_ups(self) -> None:
         """Discard the cached results of journal reads. Call this when the entity has no waiting calls left."""
         self._resent = None

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from actorkit.errors import JournalError, Overloaded, Unavailable
@@ -52,7 +52,7 @@ class KeyedEntity(Protocol):
 class Keys:
     """Tracks which idempotency keys one entity has seen. Implements ``KeyAsker``."""
 
-    __slots__ = ("_count", "_entity", "_is_counted", "_services", "_window_us", "filter", "known", "pending")
+    __slots__ = ("_count", "_entity", "_is_counted", "_services", "_window_us", "filter", "known", "members", "pending")
 
     def __init__(self, services: EntityServices, entity: KeyedEntity, *, stored_keys: bytes | None) -> None:
         """Start tracking. ``stored_keys`` has the fingerprints of all the entity's keys, if they are known."""
@@ -66,6 +66,8 @@ class Keys:
 
         When a command with one of these keys runs, its outcome replaces the entry.
         """
+        self.members: Sequence[Call[Any]] = ()
+        """The members of the convoy that is first in the entity's queue. The next read looks their keys up too."""
         self.filter = KeyFilter(services.settings, services.memory)
         if stored_keys is not None:
             self.filter.begin(services.clock.wall_us())
@@ -124,6 +126,24 @@ class Keys:
         what = f"the idempotency key table of {call.pid}"
         return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
 
+    def are_new(self, calls: Sequence[Call[Any]]) -> list[bool] | None:
+        """Like ``recall``, for calls with different keys that are to run together."""
+        count = self._count
+        are_new: list[bool] = []
+        for call in calls:
+            assert call.key is not None
+            recalled = self.recall(call, call.key)
+            if recalled is None:
+                break
+            are_new.append(recalled == "new")
+            if self._count is not None:
+                # Together they must stay within ``keys_max``.
+                self._count += are_new[-1]
+        self._count = count
+        if len(are_new) < len(calls):
+            return None
+        return are_new
+
     def _is_ruled_out(self, call: Call[Any], key: str) -> bool:
         """Return True if the filter lacks a key, and reaches as far back as a look-up of that key would."""
         entity = self._entity
@@ -161,7 +181,9 @@ class Keys:
         wanted: list[AskedKey] = []
         # If the count fails, the calls whose keys were asked for fail with it.
         may_skip = self.filter.since_us <= since_us and not self._needs_count
-        for call in islice(entity.waiting, calls_max):
+        members = self.members
+        self.members = ()
+        for call in chain(members, islice(entity.waiting, calls_max)):
             key = call.key
             if key is None or key in known or call.progress != "queued":
                 continue
@@ -258,7 +280,7 @@ class Keys:
         for key in keys:
             self.known.pop(key, None)
         for call in entity.waiting or ():
-            if call.key in keys and call.progress == "queued":
+            if (call.key in keys or call.handler.kind.has_members) and call.progress == "queued":
                 call.fail(Unavailable(entity.stream, f"the journal cannot be read: {error}"))
         entity.handle_waiting()
 

@@ -59,6 +59,8 @@ class Answer:
     """``ShardOwnership.reads`` when the answer was queued."""
     is_watched: bool = False
     """True if the gate is notified when the call expires."""
+    is_promised: bool = False
+    """True if the append is committed already, as a promise or as a part of one."""
     lost: bool = False
     """True if the append is certainly not stored."""
     refused: str = ""
@@ -172,6 +174,25 @@ class OutputGate:
         except (Overloaded, JournalError) as error:
             land([((self, answer), error)])
 
+    def commit_joined(self, answers: list[Answer]) -> None:
+        """Like ``commit``, for appends of which all but the first are joined. All are submitted, or none."""
+        for answer in answers:
+            append = answer.append
+            assert append is not None
+            self.hold(answer)
+            if append.key is not None and self.keys is not None:
+                assert append.outcome is not None
+                self.keys.remember(answer.call, append.key, append.outcome)
+        self.in_flight += len(answers)
+        writer = self.services.writers[self.shard.number]
+        try:
+            for answer in answers:
+                assert answer.append is not None
+                writer.submit(answer.append, (self, answer), land)
+        except (Overloaded, JournalError) as error:
+            # The writer refuses only the first.
+            land([((self, answer), error) for answer in answers])
+
     def answer_from_memory(
         self, call: Call[Any], reply: Any, error: CallError | None, sequence: int, size_bytes: int = 0
     ) -> None:
@@ -267,7 +288,7 @@ class OutputGate:
         append = answer.append
         assert append is not None
         # A promised append is committed already, whatever has happened to it. Raising the epoch stores it.
-        is_unknown = append.fulfils or isinstance(result, AppendUncertain | JournalFailed)
+        is_unknown = answer.is_promised or isinstance(result, AppendUncertain | JournalFailed)
         answer.lost = not is_unknown
         call = answer.call
         if answer.lost and append.events and call.progress == "running" and not call.handler.kind.carries_messages:
@@ -275,7 +296,7 @@ class OutputGate:
             call.progress = "queued"
         if isinstance(result, JournalFailed):
             self.services.fatal(result)
-        elif append.fulfils:
+        elif answer.is_promised:
             # It would name its event by the old epoch.
             answer.snapshot = None
         elif isinstance(result, Refused):

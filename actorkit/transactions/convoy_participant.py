@@ -1,0 +1,331 @@
+"""One entity's part in a convoy: it runs its members' calls, and is held once for all of them. See ``convoy.py``.
+
+It differs from the part in a lone transaction in one rule. A lone hop may run again, because the later entities know
+it by its key. Nothing stores the id of a convoy, so a hop that may have run reports a doubt instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from actorkit._util.slices import SLICE_S
+from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.journal.records import GUARD, Append, Feature, Promise
+from actorkit.persistence.calls import NOWHERE, Call, Handler
+from actorkit.persistence.handling.entity import Entity
+from actorkit.persistence.handling.output_gate import Answer
+from actorkit.persistence.recovering.kept_state import Change
+from actorkit.transactions.convoy import (
+    MEMBER_MAX_BYTES,
+    TRIP_MAX_BYTES,
+    ConvoyHop,
+    Member,
+    fates_of,
+    in_doubt,
+    may_have_committed,
+)
+from actorkit.transactions.holds import Holds
+from actorkit.transactions.hops import Fate, Hop, Verdict
+from actorkit.transactions.participant import Participant, outdated, record_max_bytes
+from actorkit.transactions.promises import completed, convoy_body
+from actorkit.transactions.records import TransactionRecord, record_for
+from actorkit.transactions.work import Work
+
+
+class ConvoyParticipant(Participant):
+    """Handles one hop of a convoy at its entity."""
+
+    __slots__ = ("_calls", "_convoy", "_epoch", "_kept", "_repeated", "_works", "waits_for_keys")
+
+    # The entities of one node answer each other at once, and a trip may have too many for a margin at each.
+    _margin_s = 0.0
+    _features = ("transactions", "convoys")
+
+    def __init__(self, entity: Entity, call: Call[Verdict], onward_handler: Handler, holds: Holds) -> None:
+        super().__init__(entity, call, onward_handler, holds)
+        self._convoy: ConvoyHop = call.args[0]
+        self._epoch = 0
+        self._calls: dict[int, Call[Any]] = {}
+        """The hop of each member that is to run here, by the member's index."""
+        self._repeated: set[int] = set()
+        """The members whose keys the entity does not take as new."""
+        self._works: dict[int, Work] = {}
+        self._kept: list[int] = []
+        """The members whose events are in the state, oldest first."""
+        self.waits_for_keys = False
+
+    def start(self) -> None:
+        entity = self._entity
+        call = self._call
+        convoy = self._convoy
+        if call.attempt > 1:
+            call.reply(in_doubt(entity.stream, "its convoy was interrupted"))
+            return
+        for number in convoy.numbers[0]:
+            member = convoy.members[number]
+            stops = member.hop.stops
+            # A rejection without a key skips the entities whose calls cannot change the result.
+            if member.left is None and stops and stops[0].stream == entity.stream:
+                own: Call[Any] = Call(NOWHERE, entity.pid, call.handler, (member.hop,), member.key, None, member.trace)
+                own.progress = "queued"
+                own.command_id = member.id
+                own.attempt = member.attempt
+                self._calls[number] = own
+        are_new = (entity.deduplicator or entity.new_deduplicator()).check_members(call, list(self._calls.values()))
+        if are_new is None:
+            self.waits_for_keys = True
+            return
+        self._repeated = {number for number, is_new in zip(self._calls, are_new, strict=True) if not is_new}
+        level = self._holds.visit(entity, call)
+        if level != max(convoy.stops[0].level, 0):
+            self._levels[entity.stream] = level
+        self._run_when_ready()
+
+    # --------------------------------------------------------------------------------------------------- the way there
+
+    def _turned_on(self, feature: Feature) -> None:
+        self._run_when_ready()
+
+    def _later_crossings(self, hop: Hop) -> int:
+        return self._convoy.crossings
+
+    def _run(self) -> None:
+        entity = self._entity
+        convoy = self._convoy
+        services = entity.services
+        self._call.progress = "running"
+        self._epoch = entity.shard.epoch
+        version = entity.sequence
+        # One time for all, so that the appends may be stored in any order.
+        time_us = max(services.clock.wall_us(), entity.time_us)
+        until_s = services.loop.time() + SLICE_S
+        members = list(convoy.members)
+        size_bytes = convoy.size_bytes
+        for number in self._calls:
+            member = members[number]
+            if number in self._repeated:
+                members[number] = replace(member, left="alone")
+            elif self._works and (entity.is_damaged or services.loop.time() > until_s):
+                members[number] = replace(member, left="deferred")
+            else:
+                members[number] = self._run_member(number, member, time_us, TRIP_MAX_BYTES - size_bytes)
+                size_bytes += _size_bytes(members[number].hop) - _size_bytes(member.hop)
+        events = [event for number in self._kept for event in self._works[number].decision.events]
+        entity.held_change = Change(version, events, None)
+        if len(convoy.stops) == 1:
+            self._decide_members(members, time_us)
+            return
+        guard = Promise(entity.shard.number, self._epoch, entity.stream, GUARD)
+        onward = replace(
+            convoy,
+            stops=convoy.stops[1:],
+            size_bytes=size_bytes,
+            held=convoy.stops[0].rank,
+            promises=(*convoy.promises, guard),
+            members=tuple(members),
+            numbers=convoy.numbers[1:],
+        )
+        self._send_on(onward, None)
+
+    def _run_member(self, number: int, member: Member, time_us: int, room_bytes: int) -> Member:
+        """Run a member's calls, and keep or undo their events. Return the member as the later entities get it."""
+        entity = self._entity
+        work = Work(entity, self._calls[number], time_us)
+        self._works[number] = work
+        is_held = len(self._convoy.stops) > 1
+        context = self._holds.contexts.get(member.id)
+        if context is None:
+            hop = work.run(is_held=is_held)
+        else:
+            hop = context.run(work.run, is_held=is_held)
+        size_bytes = _size_bytes(hop)
+        if work.has_failed or work.failure is not None or size_bytes > MEMBER_MAX_BYTES or _is_unusual(work):
+            result = replace(member, left="alone")
+        elif size_bytes - _size_bytes(member.hop) > room_bytes:
+            result = replace(member, left="deferred")
+        elif hop.rejected is not None or member.expects_rejection:
+            result = replace(member, hop=hop)
+        else:
+            if entity.sequence > work.version:
+                self._kept.append(number)
+            return replace(member, hop=hop, kept=member.kept + 1)
+        if not work.roll_back():
+            # The members before this one have their results, and the entity is recovered after the verdict.
+            entity.is_damaged = True
+        return result
+
+    def _decide_members(self, members: Sequence[Member], time_us: int) -> None:
+        """Decide the convoy as its last entity, and commit it if there is anything to store."""
+        entity = self._entity
+        fates = fates_of(members, record_max_bytes(entity))
+        verdict = Verdict(levels=self._levels, fates=fates)
+        if not may_have_committed(verdict):
+            self._abort(verdict)
+            return
+        self._undo(fates)
+        answers = self._answers(verdict, is_deciding=True)
+        if_outdated = outdated
+        if not answers:
+            only_promises = Append(entity.shard.number, self._epoch, entity.stream, self._version(), (), time_us, b"")
+            answers = [Answer(self._call, verdict, None, only_promises.expected, only_promises, False)]
+            # It leaves no record. After a commit in doubt it is stored again, and nothing shows whether it was before.
+            if_outdated = _outdated_perhaps_later
+        promises = _promises(self._convoy.promises, members, fates, entity.services.stamps.next(time_us))
+        for answer in answers:
+            assert answer.append is not None
+            answer.append = replace(answer.append, promises=promises)
+            answer.if_outdated = if_outdated
+            if answer.append.events:
+                # The later appends depend on this one through their expected version.
+                break
+            if answer is answers[0]:
+                promises = tuple({each.shard: each for each in self._convoy.promises}.values())
+        self._commit(answers)
+
+    # ---------------------------------------------------------------------------------------------------- the way back
+
+    def _hop_failed(self, error: CallError, deadline: float) -> None:
+        if isinstance(error, Overloaded):
+            # The coordinator must learn which members it concerns.
+            error = Unavailable(self._hop.stops[1].stream, str(error))
+        super()._hop_failed(error, deadline)
+
+    def _resolve_doubt(self, verdict: Verdict, waits_for: str, why: str) -> None:
+        """Raise the epoch, and pass the doubt on. The convoy may have committed without a row for this entity."""
+        shard = self._entity.shard
+        self._note_doubt(waits_for, why)
+        shard.raise_epoch(self._epoch)
+        if shard.lease_is_valid():
+            self._abort(in_doubt(waits_for, why))
+        else:
+            # If the entity has a committed promise, this activation ends before the lease is valid again.
+            shard.wait_for_lease(partial(self.continue_with, self._abort, in_doubt(waits_for, why)))
+
+    def _conclude(self, verdict: Verdict) -> None:
+        entity = self._entity
+        if isinstance(verdict.error, OutcomeUnknown):
+            self._resolve_doubt(verdict, verdict.error.target, verdict.error.why)
+            return
+        if not verdict.fates or all(verdict.fates[number].what != "stored" for number in self._works):
+            if entity.shard.number in verdict.outdated:
+                entity.shard.raise_epoch(self._epoch)
+            self._abort(verdict)
+            return
+        verdict = self._with_levels(verdict)
+        self._call.reply(verdict)
+        self._undo(verdict.fates)
+        self._commit(self._answers(verdict, is_deciding=False))
+        if not self._kept and entity.gate.answers is not None and not entity.ended:
+            self._hold_until_stored()
+
+    def _undo(self, fates: Sequence[Fate]) -> None:
+        """Undo the kept members that do not take effect. Without fates, none does."""
+        kept = self._kept
+        while kept and not (fates and fates[kept[-1]].what == "stored" and fates[kept[-1]].rejected is None):
+            work = self._works[kept.pop()]
+            if not self._entity.is_damaged and not work.roll_back():
+                self._entity.is_damaged = True
+
+    def _version(self) -> int:
+        """Return the entity's version after the members that take effect. A damaged entity does not know it."""
+        if self._kept:
+            last = self._works[self._kept[-1]]
+            return last.version + len(last.decision.events)
+        assert self._entity.held_change is not None
+        return self._entity.held_change.after
+
+    def _answers(self, verdict: Verdict, *, is_deciding: bool) -> list[Answer]:
+        """Return an answer with the entity's append for each stored member. Only the last one replies."""
+        stamps = self._entity.services.stamps
+        numbers = [number for number in self._works if verdict.fates[number].what == "stored"]
+        kept = set(self._kept)
+        version = self._version()
+        if is_deciding:
+            # If the first append has events, the entity's version shows after a failure whether all are stored.
+            numbers.sort(key=lambda number: number not in kept)
+        answers: list[Answer] = []
+        for number in numbers:
+            work = self._works[number]
+            draft = work.draft
+            record = verdict.fates[number].record
+            assert draft is not None
+            assert record is not None
+            if is_deciding and number not in kept:
+                draft = replace(draft, expected=version)
+            record = record_for(record, len(self._convoy.members[number].hop.shares))
+            fulfils = not is_deciding and not answers
+            append = completed(
+                draft, record, stamp=stamps.next(draft.time_us), fulfils=fulfils, is_joined=bool(answers)
+            )
+            answer = Answer(self._call, verdict, None, append.expected + len(append.events), append, False, False)
+            answer.is_promised = not is_deciding
+            if record.rejected is None:
+                answer.attachments = work.decision.attachments
+                answer.effects = work.decision.effects
+                answer.views = work.views
+                answer.undo = work.decision.undo
+            answers.append(answer)
+        if answers:
+            answers[-1].is_last = True
+        return answers
+
+    def _commit(self, answers: list[Answer]) -> None:
+        entity = self._entity
+        entity.held = None
+        entity.held_change = None
+        entity.commit_joined(answers)
+        if entity.is_damaged:
+            entity.discard_state()
+
+    def _abort(self, verdict: Verdict) -> None:
+        """Undo all members, end the hold, and pass the verdict back."""
+        entity = self._entity
+        self._undo(())
+        if may_have_committed(verdict):
+            # The output gate might have the hop run again.
+            entity.held = None
+            entity.held_change = None
+            self._call.reply(self._with_levels(verdict))
+        else:
+            super()._abort(verdict)
+        if entity.is_damaged:
+            entity.discard_state()
+
+
+def _size_bytes(hop: Hop) -> int:
+    return hop.size_bytes + len(hop.rejection)
+
+
+def _is_unusual(work: Work) -> bool:
+    """Return whether a member deletes the entity, or needs a feature of the journal that is not on yet."""
+    attachments = work.decision.attachments
+    if not attachments:
+        return False
+    return work.missing_feature() is not None or any(each.discards_snapshots for each in attachments)
+
+
+def _promises(
+    guards: Sequence[Promise], members: Sequence[Member], fates: Sequence[Fate], stamp: int
+) -> tuple[Promise, ...]:
+    """Return a promise with all appends of each held entity. An entity without any keeps its guard."""
+    drafts: dict[str, list[tuple[bytes, TransactionRecord]]] = {}
+    for member, fate in zip(members, fates, strict=True):
+        if fate.what == "stored":
+            assert fate.record is not None
+            for index, promise in enumerate(member.hop.promises):
+                drafts.setdefault(promise.stream, []).append((promise.body, record_for(fate.record, index)))
+    promises: list[Promise] = []
+    for guard in guards:
+        if guard.stream in drafts:
+            promises.append(replace(guard, body=convoy_body(drafts[guard.stream], stamp)))
+        else:
+            promises.append(guard)
+    return tuple(promises)
+
+
+def _outdated_perhaps_later(stream: str, shards: Sequence[int]) -> Verdict:
+    return in_doubt(stream, "another entity of its convoy has moved meanwhile")

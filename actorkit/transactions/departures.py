@@ -1,0 +1,418 @@
+"""Forms the convoys of one node, sends them off, and gives each member its fate. See ``convoy.py``.
+
+A transaction *rides* if two of its entities are busy, and this node's other transactions want one of them too. It first
+gets its turn from ``Admission``, which bounds the riders. Riders that have a common entity form a group. A group
+departs when none of its entities is on a trip of this node. So the next convoy gathers meanwhile, as in group commit.
+
+An entity is *stalled* if it has sent a trip back, cannot be reached, or is on a trip that is overdue. Its riders then
+give up their turns and wait for an empty query to that entity, so that they hold up nobody else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import pairwise
+from typing import Any, Final, Protocol, TypeAlias
+
+from actorkit.errors import CallError, OutcomeUnknown, Unavailable
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.handling.services import EntityServices
+from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, Member
+from actorkit.transactions.convoy_feature import ConvoyFeature
+from actorkit.transactions.holds import Holds
+from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
+from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
+from actorkit.transactions.order import KnownLevels, busy_by_node, by_node
+from actorkit.transactions.records import TransactionRecord
+
+_MEMBERS_MAX: Final = 128
+_CALLS_MAX: Final = 512
+"""The limit on the calls of all members, and so on the entities of a trip and on the work for its verdict."""
+_SETBACKS_MAX: Final = 8
+"""A transaction runs alone after this many trips without a result, or waits for a stalled entity."""
+_SHARED_FROM: Final = 3
+"""An entity is shared while this many of the node's running transactions want it."""
+_SHARED_S: Final = 2.0
+"""It stays so for this long after a trip with as many. Else the first callers to return would run alone."""
+_PATIENCE_MIN_S: Final = 0.1
+_OVERDUE_S: Final = 0.2
+"""A trip is overdue when it has taken this much longer than twice its patience."""
+_PROBE_S: Final = 5.0
+_REMEMBERED_MAX: Final = 16_384
+
+Confirm: TypeAlias = Callable[[str, float], "asyncio.Future[Verdict]"]
+"""Takes an entity and a time limit, and returns the answer to a query that waits for the entity's appends."""
+
+
+class Rider(Protocol):
+    """A transaction that has its turn for a convoy. Each of the last four methods ends that turn."""
+
+    call: Call[Any]
+    requests: Mapping[str, Sequence[Request]]
+    size_bytes: int
+    hold_s: float
+    context: Context
+    trips: int
+    """The number of trips that have decided other members, but not this one."""
+    stalls: int
+    """How often an entity that it needs was stalled."""
+    expects_rejection: bool | None
+    """What its last trip has shown, if any."""
+
+    def as_member(self, places: Mapping[str, int], *, expects_rejection: bool) -> Member: ...
+
+    def stream_of(self, index: int) -> str: ...
+
+    def run_alone(self) -> None: ...
+
+    def wait_for(self, stream: str, probe: asyncio.Future[Any]) -> None:
+        """Apply for another turn when a stalled entity has answered."""
+        ...
+
+    def trip_decided(self, record: TransactionRecord, confirm: Confirm, decider: str) -> None:
+        """Reply once the events are stored. Those of the entity ``decider`` are stored already."""
+        ...
+
+    def trip_aborted(self, verdict: Verdict) -> None:
+        """Fail, or apply for another turn after a pause."""
+        ...
+
+
+@dataclass(slots=True, eq=False)
+class _Trip:
+    riders: list[Rider]
+    streams: list[str]
+    began_s: float
+    timer: asyncio.TimerHandle | None = None
+    confirmations: dict[tuple[str, float], asyncio.Future[Verdict]] = field(
+        default_factory=dict[tuple[str, float], asyncio.Future[Verdict]]
+    )
+    unconfirmed: int = 0
+
+
+class Departures:
+    """The convoys that one node coordinates."""
+
+    def __init__(
+        self,
+        services: EntityServices,
+        levels: KnownLevels,
+        *,
+        begin: Callable[[Call[Any]], asyncio.Future[Any]],
+        is_reachable: Callable[[PersistenceId], bool],
+        node_of: Callable[[str], int],
+        has_guards: bool,
+    ) -> None:
+        self._services = services
+        self._loop = services.loop
+        self._levels = levels
+        self._begin = begin
+        self._is_reachable = is_reachable
+        self._node_of = node_of
+        self._context = copy_context()
+        """A trip must not inherit the context variables of one of its callers."""
+        self.feature = ConvoyFeature(services, has_guards=has_guards, answered=self._schedule)
+        self.wanted: dict[str, int] = {}
+        """The number of this node's transactions that have their turn, by each of their entities."""
+        self.keys: dict[str | None, str] = {}
+        """The idempotency keys on trips that may still commit, each with the trip's first entity."""
+        self._shared_until_s: dict[str, float] = {}
+        self._rejecting: set[str] = set()
+        """The entities that have rejected members on their last trip, and passed none."""
+        self._waiting: list[Rider] = []
+        self._on_trip: dict[str, _Trip] = {}
+        self._claimed: set[str] = set()
+        """The entities of the trips and of the waiting riders. A new rider that has one of them cannot depart yet."""
+        self._probes: dict[str, asyncio.Future[Any]] = {}
+        """The unanswered query to each stalled entity."""
+        self._is_scheduled = False
+        self._trip_s = 0.0
+        """The moving average of the time that a trip takes until its verdict."""
+
+    def suits(self, streams: Iterable[str]) -> bool:
+        """Return whether a transaction with these entities should ride."""
+        shared: list[str] = []
+        for stream in streams:
+            was_shared = stream in self._shared_until_s and self._shared_until_s[stream] > self._loop.time()
+            if was_shared or (stream in self.wanted and self.wanted[stream] + 1 >= _SHARED_FROM):
+                shared.append(stream)
+        if not shared:
+            return False
+        if len(shared) == 1 and not any(self._levels.of(stream) for stream in streams if stream != shared[0]):
+            return False
+        return self.feature.may_be_used()
+
+    def board(self, rider: Rider) -> None:
+        self._waiting.append(rider)
+        if self._claimed.isdisjoint(rider.requests):
+            self._schedule()
+        self._claimed.update(rider.requests)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._depart, context=self._context)
+
+    # --------------------------------------------------------------------------------------------------- the way there
+
+    def _depart(self) -> None:
+        self._is_scheduled = False
+        if self.feature.is_awaited and not self.feature.is_on:
+            return
+        waiting = self._waiting
+        # A rider that ends its turn lets another one board.
+        self._waiting = []
+        self._claimed = set()
+        for stream in {stream: None for rider in waiting for stream in rider.requests}:
+            if not self._is_reachable(pid_of(stream)):
+                self._probe(stream)
+        staying: list[Rider] = []
+        for streams, group in _groups([rider for rider in waiting if self._is_ready(rider)]):
+            if streams.isdisjoint(self._on_trip):
+                riders, group = _first_trip(group)
+                self._send(riders)
+            staying += group
+            self._claimed |= streams
+        self._claimed.update(self._on_trip)
+        self._waiting[:0] = staying
+
+    def _is_ready(self, rider: Rider) -> bool:
+        """Return whether a rider may depart. If not, end its turn."""
+        call = rider.call
+        now_s = self._loop.time()
+        if call.has_ended or call.deadline - now_s < min(self._trip_s, now_s - call.begun_s):
+            # If its deadline passed during the trip, its outcome would be unknown.
+            rider.trip_aborted(Verdict(error=Unavailable(call.pid.id, "it has waited for a convoy until its deadline")))
+        elif not self.feature.is_on or rider.trips + rider.stalls >= _SETBACKS_MAX:
+            rider.run_alone()
+        elif self._probes and (stalled := self._probes.keys() & rider.requests.keys()):
+            rider.wait_for(min(stalled), self._probes[min(stalled)])
+        else:
+            return True
+        return False
+
+    def _send(self, riders: list[Rider]) -> None:
+        now_s = self._loop.time()
+        numbers: dict[str, list[int]] = {}
+        for number, rider in enumerate(riders):
+            for stream in rider.requests:
+                numbers.setdefault(stream, []).append(number)
+        nodes = {stream: self._node_of(stream) for stream in numbers}
+        busy_nodes = {stream: node for stream, node in nodes.items() if self._levels.of(stream)}
+        ranks = busy_by_node(by_node(self._levels.ranks(numbers), nodes.__getitem__), busy_nodes)
+        streams = [stream for _, stream in ranks]
+        places = {stream: place for place, stream in enumerate(streams)}
+        contexts = self._services.provided(Holds).contexts
+        members: list[Member] = []
+        for rider in riders:
+            expects_rejection = rider.expects_rejection
+            if expects_rejection is None:
+                expects_rejection = not self._rejecting.isdisjoint(rider.requests)
+            members.append(rider.as_member(places, expects_rejection=expects_rejection))
+            contexts[rider.call.command_id] = rider.context
+            if rider.call.key is not None:
+                self.keys[rider.call.key] = streams[0]
+        # Twice as long each time, in case the entity is only slower than the earlier trips have shown.
+        patience_s = max(_PATIENCE_MIN_S, 2 * self._trip_s) * 2 ** max([rider.stalls for rider in riders])
+        hold_s = max([rider.hold_s for rider in riders])
+        convoy = ConvoyHop(
+            stops_of(ranks, dict.fromkeys(streams, ()), busy_nodes),
+            size_bytes=sum([rider.size_bytes for rider in riders]),
+            hold_s=hold_s,
+            members=tuple(members),
+            numbers=tuple([tuple(numbers[stream]) for stream in streams]),
+            crossings=sum([nodes[one] != nodes[other] for one, other in pairwise(streams)]),
+            patience_s=patience_s,
+        )
+        trip = _Trip(riders, streams, now_s)
+        trip.timer = self._loop.call_later(2 * min(patience_s, hold_s) + _OVERDUE_S, self._overdue, trip)
+        self._on_trip.update(dict.fromkeys(streams, trip))
+        for stream in streams:
+            if len(numbers[stream]) >= _SHARED_FROM:
+                self._shared_until_s.pop(stream, None)
+                self._shared_until_s[stream] = now_s + _SHARED_S
+        _trim(self._shared_until_s)
+        self._services.counters.convoys += 1
+        self._services.counters.convoy_members += len(riders)
+        # If routing gives up on the hop, the convoy may still commit. No member may be sent again then.
+        within_s = max([rider.call.deadline for rider in riders]) - now_s
+        first: Call[Verdict] = Call(NOWHERE, pid_of(streams[0]), CONVOY, (convoy,), None, within_s)
+        # With its id as its key, a resent hop is not searched for among the entity's events.
+        first.key = first.command_id = f"{members[0].id}+{self._services.counters.convoys}"
+        first.age_s = now_s - min([rider.call.begun_s for rider in riders])
+        self._begin(first).add_done_callback(partial(self._arrived, trip))
+
+    def _probe(self, stream: str) -> None:
+        if stream not in self._probes:
+            self._probes[stream] = self._begin(empty_query(stream, _PROBE_S))
+            self._probes[stream].add_done_callback(partial(self._probed, stream))
+
+    def _probed(self, stream: str, answer: asyncio.Future[Any]) -> None:
+        # If the entity has failed, its riders get that error from their next trip.
+        answer.exception()
+        del self._probes[stream]
+
+    def _overdue(self, trip: _Trip) -> None:
+        """Let the waiting riders pass a trip. It may wait for a frozen node, which most of them do not need."""
+        for stream in trip.streams:
+            self._probe(stream)
+        self._end(trip)
+
+    # ---------------------------------------------------------------------------------------------------- the way back
+
+    def _arrived(self, trip: _Trip, answer: asyncio.Future[Verdict]) -> None:
+        error = answer.exception()
+        assert error is None or isinstance(error, CallError)
+        contexts = self._services.provided(Holds).contexts
+        for rider in trip.riders:
+            del contexts[rider.call.command_id]
+            if not isinstance(error, OutcomeUnknown):
+                self.keys.pop(rider.call.key, None)
+        _trim(self.keys)
+        if error is None:
+            verdict = answer.result()
+        else:
+            verdict = Verdict(error=error)
+        self._levels.learn(verdict.levels)
+        if verdict.error is None:
+            self._trip_s += (self._loop.time() - trip.began_s - self._trip_s) / 4
+            again = self._give_fates(trip, verdict.fates)
+        else:
+            again = self._give_error(trip, verdict)
+        self._waiting[:0] = again
+        if not trip.unconfirmed:
+            self._end(trip)
+        elif again:
+            # The trip may have been overdue, and have ended already.
+            self._schedule()
+
+    def _give_fates(self, trip: _Trip, fates: Sequence[Fate]) -> list[Rider]:
+        """Return the riders that take the next trip."""
+        again: list[Rider] = []
+        rejecting: set[str] = set()
+        passing: set[str] = set()
+        confirm = partial(self._confirm, trip)
+        for rider, fate in zip(trip.riders, fates, strict=True):
+            if fate.rejected is not None:
+                rejecting.add(rider.stream_of(fate.rejected))
+            elif fate.what in ("stored", "again"):
+                passing.update(rider.requests)
+            if fate.record is not None:
+                rider.trip_decided(fate.record, confirm, trip.streams[-1])
+                continue
+            rider.call.queue_again()
+            if fate.what == "alone":
+                rider.run_alone()
+                continue
+            if fate.what == "again":
+                rider.expects_rejection = fate.rejected is not None
+            rider.trips += 1
+            self._services.counters.transaction_retries += 1
+            again.append(rider)
+        if len(self._rejecting) > _REMEMBERED_MAX:
+            self._rejecting.clear()
+        self._rejecting |= rejecting
+        self._rejecting -= passing
+        return again
+
+    def _give_error(self, trip: _Trip, verdict: Verdict) -> list[Rider]:
+        """Return the riders that take the next trip, because they do not need the entity that has caused the error."""
+        error = verdict.error
+        culprit = None
+        if isinstance(error, Unavailable) and error.target in trip.streams:
+            culprit = error.target
+            if verdict.try_again:
+                self._probe(culprit)
+        again: list[Rider] = []
+        for rider in trip.riders:
+            if isinstance(error, OutcomeUnknown):
+                rider.trip_aborted(verdict)
+                continue
+            rider.call.queue_again()
+            if culprit is not None and culprit not in rider.requests:
+                again.append(rider)
+            elif verdict.try_again:
+                rider.trip_aborted(verdict)
+            else:
+                # Alone, it gets the error that its own calls deserve, or none.
+                rider.run_alone()
+        return again
+
+    def _confirm(self, trip: _Trip, stream: str, within_s: float) -> asyncio.Future[Verdict]:
+        """Implement ``Confirm``. The members with a similar deadline share one query."""
+        if within_s > 1:
+            within_s //= 1
+        answer = trip.confirmations.get((stream, within_s))
+        if answer is None:
+            answer = self._begin(stored_query(stream, within_s))
+            answer.add_done_callback(partial(self._confirmed, trip))
+            trip.confirmations[stream, within_s] = answer
+            trip.unconfirmed += 1
+        return answer
+
+    def _confirmed(self, trip: _Trip, _: object) -> None:
+        trip.unconfirmed -= 1
+        if not trip.unconfirmed:
+            self._end(trip)
+
+    def _end(self, trip: _Trip) -> None:
+        """Let the next convoy depart. An earlier departure would only wait at the entities, with fewer members."""
+        if trip.timer is not None:
+            trip.timer.cancel()
+            trip.timer = None
+            for stream in trip.streams:
+                del self._on_trip[stream]
+        self._schedule()
+
+
+def _groups(riders: Sequence[Rider]) -> list[tuple[set[str], list[Rider]]]:
+    """Split riders into groups without a common entity. Return each group's entities and riders, in their order."""
+    linked: dict[str, set[str]] = {}
+    for rider in riders:
+        streams: set[str] = set()
+        for stream in rider.requests:
+            other = linked.setdefault(stream, {stream})
+            if other is streams:
+                continue
+            if len(other) > len(streams):
+                streams, other = other, streams
+            streams |= other
+            linked.update(dict.fromkeys(other, streams))
+    groups: dict[int, tuple[set[str], list[Rider]]] = {}
+    for rider in riders:
+        streams = linked[next(iter(rider.requests))]
+        groups.setdefault(id(streams), (streams, []))[1].append(rider)
+    return list(groups.values())
+
+
+def _first_trip(group: Collection[Rider]) -> tuple[list[Rider], list[Rider]]:
+    """Split a group into the members of its next trip and the rest."""
+    riders: list[Rider] = []
+    rest: list[Rider] = []
+    keys: set[str] = set()
+    members_max = _MEMBERS_MAX
+    calls = 0
+    size_bytes = 0
+    for rider in group:
+        # A rider's work is wasted if the trip is too long for it, so it takes ever shorter ones.
+        members_max = min(members_max, _MEMBERS_MAX >> max(rider.trips - 1, 0))
+        calls += len(rider.call.args)
+        size_bytes += rider.size_bytes
+        key = rider.call.key or rider.call.command_id
+        # The other half of the bytes is for the events and replies.
+        if len(riders) >= members_max or calls > _CALLS_MAX or size_bytes > TRIP_MAX_BYTES / 2 or key in keys:
+            rest.append(rider)
+        else:
+            riders.append(rider)
+            keys.add(key)
+    return riders, rest
+
+
+def _trim(entries: dict[Any, Any]) -> None:
+    while len(entries) > _REMEMBERED_MAX:
+        del entries[next(iter(entries))]
