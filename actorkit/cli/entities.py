@@ -29,6 +29,7 @@ from actorkit.transactions.history import (
     TransactionSummary,
     entry_as_json,
 )
+from actorkit.transactions.shares import transaction_id
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes, decode_rejection
 
@@ -96,11 +97,12 @@ def history(
 
     async def show(store: Store) -> None:
         if promised := await known_promise(store, entity):
-            note = (
-                f"A committed transaction takes {entity} to version {promised[-1].sequence}. Its events are not in the "
-                "entity's log yet. The node that owns the entity stores them."
-            )
-            click.echo(printable(note), err=True)
+            for version in {transaction_id(record): record.sequence for record in promised}.values():
+                note = (
+                    f"A committed transaction takes {entity} to version {version}. Its events are not in the "
+                    "entity's log yet. The node that owns the entity stores them."
+                )
+                click.echo(printable(note), err=True)
         if not (first := await store.read_stream(entity, after=0, limit=1)):
             if promised:
                 return

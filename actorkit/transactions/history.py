@@ -14,9 +14,8 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.history import HistoryEntry
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.promises import promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, handlers_of, is_transaction_id, record_in
-from actorkit.transactions.shares import promise_of, record_at, transaction_id
+from actorkit.transactions.shares import promise_of, record_at, records_in, transaction_id
 
 Status = Literal["stored", "unchanged", "promised", "removed", "unreadable"]
 
@@ -150,7 +149,7 @@ async def _listing_of(store: Store, described: TransactionRecord, known: Recorde
 
 
 async def promised_records(store: Store, entity: str) -> list[Recorded]:
-    """Return the events of a committed transaction that are not in the entity's log yet. Their position is 0."""
+    """Return the events of committed transactions that are not in the entity's log yet. Their position is 0."""
     try:
         return await _read_promise(store, entity)
     except UNDECODABLE:
@@ -162,12 +161,7 @@ async def _read_promise(store: Store, entity: str) -> list[Recorded]:
     promise = await promise_of(store, entity)
     if promise is None:
         return []
-    append, _ = promised(promise.body)
-    rest = append.time_us, append.epoch, append.metadata, append.key, append.outcome
-    return [
-        Recorded(append.shard, 0, append.stream, sequence, event.type, event.version, event.payload, *rest)
-        for sequence, event in enumerate(append.events, append.expected + 1)
-    ]
+    return [record for record in records_in(promise.body) if record.sequence]
 
 
 async def _find(store: Store, id: str, share: Share, known: Recorded) -> tuple[Status, list[Recorded]]:
@@ -179,8 +173,8 @@ async def _find(store: Store, id: str, share: Share, known: Recorded) -> tuple[S
     try:
         first = await _event_of(store, id, share.stream, share.after + 1)
         if first is None:
-            records = await _read_promise(store, share.stream)
-            if records and transaction_id(records[0]) == id:
+            records = [each for each in await _read_promise(store, share.stream) if transaction_id(each) == id]
+            if records:
                 return "promised", records
             # The promise may have been stored between the two reads.
             first = await _event_of(store, id, share.stream, share.after + 1)

@@ -2,11 +2,13 @@
 
 A comparison of the logs is not enough. A transaction whose committing record survives loses nothing, because the new
 journal has the other appends as promises. And the old journal may hold a part of a lost transaction only as a promise.
+No record commits a member of a convoy. Any of its appends shows that a journal has the convoy's commit.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalCorrupt
@@ -18,9 +20,9 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.tools.comparing import lost_records
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.history import promised_records
-from actorkit.transactions.promises import promised
+from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import TransactionRecord, is_transaction_id, record_in
+from actorkit.transactions.shares import promise_of, records_in, records_of
 
 _PAGE_PROMISES: Final = 64
 _KEYS_SEARCHED: Final = 1_000
@@ -78,15 +80,16 @@ async def _lost_promises(old: Store, new: Store) -> AsyncIterator[Recorded]:
         after = page[-1].shard, page[-1].stream
         for promise in page:
             try:
-                append, transaction = promised(promise.body)
+                appends = all_promised(promise.body)
             except UNDECODABLE as error:
                 raise JournalCorrupt(
                     f"The export is incomplete, because the promise of {promise.stream} cannot be decoded: {error}. "
                     "Run `actorkit journal verify` on the old journal."
                 ) from error
-            if not await _is_in_both(old, new, transaction, append.key):
-                for record in await promised_records(old, promise.stream):
-                    yield record
+            for append, transaction in appends:
+                if append.events and not await _is_in_both(old, new, transaction, append.key):
+                    for record in records_of(append):
+                        yield record
 
 
 async def crossing_shares(old: Store, new: Store, whole: Store | None) -> AsyncIterator[CrossingShare]:
@@ -136,34 +139,44 @@ def _records_in(decision: Note | None) -> list[Recorded]:
     if decision is None:
         return []
     try:
-        append, _ = promised(decision.body or b"")
+        return records_in(decision.body or b"")
     except UNDECODABLE as error:
         raise JournalCorrupt(
             f"The export is incomplete, because the promise of {decision.stream} cannot be decoded: {error}. "
             "Run `actorkit journal verify`."
         ) from error
-    rest = append.time_us, append.epoch, append.metadata, append.key, append.outcome
-    events = [
-        Recorded(append.shard, 0, append.stream, sequence, event.type, event.version, event.payload, *rest)
-        for sequence, event in enumerate(append.events, append.expected + 1)
-    ]
-    return events or [Recorded(append.shard, 0, append.stream, 0, "", 0, b"", *rest)]
 
 
 async def _is_in_both(old: Store, new: Store, transaction: TransactionRecord, key: str | None) -> bool:
-    """Return True if both journals have the record that committed a transaction."""
+    """Return True if both journals have the commit of a transaction."""
+    if transaction.follows is not None:
+        for share in transaction.shares:
+            time_us = await _time_of_append(new, share.stream, transaction.id, key)
+            if time_us is not None and time_us == await _time_of_append(old, share.stream, transaction.id, key):
+                return True
+        return False
     one, other = [await store.find_key(transaction.shares[-1].stream, key or "", since_us=0) for store in (old, new)]
     return one is not None and one == other and _command_id(one) == transaction.id
 
 
 async def _has_share(store: Store, record: Recorded) -> bool:
-    """Return True if the store has the append that ``record`` ends. A promise becomes a record, so it is read first."""
-    found = await promised_records(store, record.stream)
-    stored = await store.find_key(record.stream, record.key or "", since_us=0)
-    return any(
-        each is not None and (_command_id(each), each.time_us) == (_command_id(record), record.time_us)
-        for each in (*found, stored)
-    )
+    """Return True if the store has the append that ``record`` ends."""
+    return await _time_of_append(store, record.stream, _command_id(record), record.key) == record.time_us
+
+
+async def _time_of_append(store: Store, stream: str, id: str, key: str | None) -> int | None:
+    """Return the time of a transaction's append, which tells it from that of an attempt after the fail-over."""
+    # A promise becomes a record, so it is read first.
+    promise = await promise_of(store, stream)
+    if promise is not None:
+        with suppress(*UNDECODABLE):
+            for append, transaction in all_promised(promise.body):
+                if transaction.id == id:
+                    return append.time_us
+    stored = await store.find_key(stream, key or "", since_us=0)
+    if stored is None or _command_id(stored) != id:
+        return None
+    return stored.time_us
 
 
 def _command_id(record: Recorded) -> str:

@@ -13,10 +13,10 @@ from typing import Final
 from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.records import Promise
+from actorkit.journal.records import Append, Promise
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.promises import promised
+from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, is_transaction_id, record_in
 
 _MARK: Final = ID_PREFIX.encode()
@@ -52,6 +52,21 @@ async def promise_of(store: Store, stream: str) -> Promise | None:
     """Return the promise that waits to be stored in a stream, if there is one."""
     found = [each async for each in promises_in(store, [shard_of(stream, store.shards)]) if each.stream == stream]
     return found[0] if found else None
+
+
+def records_of(append: Append) -> list[Recorded]:
+    """Return the records of a promised append, each with its key and outcome. Their position is 0."""
+    rest = append.time_us, append.epoch, append.metadata, append.key, append.outcome
+    events = [
+        Recorded(append.shard, 0, append.stream, sequence, event.type, event.version, event.payload, *rest)
+        for sequence, event in enumerate(append.events, append.expected + 1)
+    ]
+    return events or [Recorded(append.shard, 0, append.stream, 0, "", 0, b"", *rest)]
+
+
+def records_in(body: bytes) -> list[Recorded]:
+    """Return the records of all appends of a stored promise. Raises one of ``UNDECODABLE`` if it is damaged."""
+    return [record for append, _ in all_promised(body) for record in records_of(append)]
 
 
 async def until_stored(
@@ -94,8 +109,8 @@ async def record_at(store: Store, id: str, stream: str, key: str, version: int =
         return record
     promise = await promise_of(store, stream)
     if promise is not None:
-        _, record = promised(promise.body)
-        if record.id == id:
-            return record
+        for _, record in all_promised(promise.body):
+            if record.id == id:
+                return record
     # The promise may have been stored between the two reads.
     return await in_stream()

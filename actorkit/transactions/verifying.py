@@ -1,7 +1,7 @@
 """Checks that no transaction is half stored, for ``actorkit journal verify``.
 
 Each share of a transaction must be in its stream, in a promise, or removed by retention. Each promise must follow its
-stream's last event, and belong to a transaction that was committed.
+stream's last event, and belong to a transaction that was committed. So must each append in a convoy's promise.
 
 A look-up for each share would take far longer than reading the logs. So the logs are first summed up in a table of
 fixed size, in which the shares of a transaction cancel each other out. The logs are read again only if something is
@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.records import ANY, Promise
+from actorkit.journal.records import ANY, Append, Promise
 from actorkit.journal.removal import gaps_in
 from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.promises import promised
+from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, promises_in, transaction_id
 
@@ -171,7 +171,7 @@ class _Check:
         records = await self._records_of(known, share)
         if len(records) < max(share.events, 1):
             promise = await promise_of(self._store, stream)
-            if promise is not None and _id_in(promise) == id:
+            if promise is not None and id in _ids_in(promise):
                 return "", None
             # The promise may have been stored between the two reads.
             records = await self._records_of(known, share)
@@ -248,9 +248,21 @@ class _Check:
 
     async def _problem_of(self, promise: Promise) -> str:
         try:
-            append, transaction = promised(promise.body)
+            appends = all_promised(promise.body)
         except UNDECODABLE as error:
             return f"cannot be read: {error}"
+        version = ANY
+        for append, transaction in appends:
+            if problem := await self._problem_of_append(promise, append, transaction, version):
+                return problem
+            if append.expected != ANY:
+                version = append.expected + len(append.events)
+        return ""
+
+    async def _problem_of_append(
+        self, promise: Promise, append: Append, transaction: TransactionRecord, version: int
+    ) -> str:
+        """``version`` is the result of the promise's earlier appends, or ``ANY`` if the stream has the version."""
         stream = promise.stream
         index = _index(transaction, stream)
         if append.stream != stream or not append.shard == promise.shard == shard_of(stream, self._store.shards):
@@ -258,14 +270,22 @@ class _Check:
         share = transaction.shares[index] if index >= 0 else None
         if share is None or share.events != len(append.events) or (share.events and share.after != append.expected):
             return f"does not fit the description of transaction {transaction.id}"
-        if append.expected != ANY:
+        if version != ANY:
+            if append.expected not in (ANY, version):
+                return f"has transaction {transaction.id} after event {append.expected}, and not after event {version}"
+        elif append.expected != ANY:
             found = await self._store.read_stream(stream, after=append.expected - 1, limit=2)
             wanted = [append.expected] if append.expected else []
             if [each.sequence for each in found] != wanted:
                 return f"follows event {append.expected}, which is not the last event of that entity"
-        problem, _ = await self._look_up(_Known(transaction, append.key), transaction.shares[-1])
-        if problem:
-            return f"belongs to transaction {transaction.id}, which was not committed: {problem}"
+        witnesses = [transaction.shares[-1]]
+        if transaction.follows is not None:
+            # All shares of a convoy's member may be promises, and then no record leads to their check.
+            witnesses = [each for each in transaction.shares if each != share]
+        for witness in witnesses:
+            problem, _ = await self._look_up(_Known(transaction, append.key), witness)
+            if problem:
+                return f"belongs to transaction {transaction.id}, which was not committed: {problem}"
         return ""
 
 
@@ -318,8 +338,8 @@ def _index(transaction: TransactionRecord, stream: str) -> int:
     return next((index for index, share in enumerate(transaction.shares) if share.stream == stream), -1)
 
 
-def _id_in(promise: Promise) -> str:
+def _ids_in(promise: Promise) -> list[str]:
     try:
-        return promised(promise.body)[1].id
+        return [transaction.id for _, transaction in all_promised(promise.body)]
     except UNDECODABLE:
-        return ""
+        return []
