@@ -1,7 +1,7 @@
 """The commits of a journal, and whether each transaction in it is whole (the atomicity of guarantee P24).
 
 A commit is all that one command or one transaction stored. A transaction is whole if each of its entities has either
-the transaction's append in its log, or a promise of that append.
+the transaction's append in its log, or a promise of that append. A member of a convoy may have only promises.
 """
 
 from __future__ import annotations
@@ -14,15 +14,16 @@ import msgspec
 
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
-from actorkit.journal.records import Promise
+from actorkit.journal.records import ANY, Promise
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.exchange import without_versions
 from actorkit.serialization.untyped import restored
 from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of, without_copies
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
-from actorkit.transactions.promises import promised as promised_append
+from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import ID_PREFIX, Layout, TransactionRecord, is_transaction_id, joined, record_in
+from actorkit.transactions.shares import records_of
 
 _decode_reply: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
@@ -43,7 +44,7 @@ class Commit(msgspec.Struct, eq=False):
     transaction: TransactionRecord | None
     places: dict[str, Place] = {}
     stamps: dict[str, int] = {}
-    """The stamp of its append in each stream. A promised append has none yet."""
+    """The stamp of its append in each stream. The promised append of a lone transaction has none yet."""
     lacks_replies: bool = False
     """True for a transaction of which some entity's replies are not in the journal."""
 
@@ -85,7 +86,7 @@ def _transaction_in(record: Recorded) -> TransactionRecord | None:
 
 
 class Commits:
-    """All commits of a journal. A promise counts as the last append of its stream."""
+    """All commits of a journal. A promise counts as the last appends of its stream."""
 
     def __init__(self, contents: Contents) -> None:
         self.all: list[Commit] = []
@@ -94,14 +95,19 @@ class Commits:
         self.violations: list[Violation] = []
         """The transactions that are not whole."""
         self.transactions: dict[str, Commit] = {}
+        self.promised_outcomes: dict[str, list[Recorded]] = {}
+        """By stream, the records without events that convoys have promised."""
         self._described: dict[str, dict[str, TransactionRecord]] = {}
         """Each transaction's records, by stream."""
         self._versions: dict[str, int] = {}
         for stream, records in contents.by_stream().items():
             for append in _appends(without_copies(records)):
                 self._add(stream, append)
+        promised: set[str] = set()
+        for promise in contents.promises:
+            if not self._add_convoy(promise):
+                promised.add(promise.stream)
         self._join(contents.promises)
-        promised = {promise.stream for promise in contents.promises}
         thinned = {gap.shard for gap in contents.gaps}
         for commit in self.transactions.values():
             assert commit.transaction is not None
@@ -148,12 +154,30 @@ class Commits:
         commit.stamps[stream] = stamp_of(last.metadata)
         self.by_stream.setdefault(stream, []).append(commit)
 
+    def _add_convoy(self, promise: Promise) -> bool:
+        """Add the appends of a convoy's promise. Return False for any other promise."""
+        try:
+            appends = all_promised(promise.body)
+        except UNDECODABLE:
+            return False
+        if any(transaction.follows is None for _, transaction in appends):
+            return False
+        stream = promise.stream
+        for append, transaction in appends:
+            if append.stream != stream or append.expected not in (ANY, self._versions.get(stream, 0)):
+                self._found(transaction.id, f"its promise does not follow the last event of {stream}")
+            records = records_of(append)
+            self._add(stream, records)
+            if not append.events:
+                self.promised_outcomes.setdefault(stream, []).extend(records)
+        return True
+
     def _join(self, promises: Sequence[Promise]) -> None:
         """Give each compact transaction the shares and the replies of all its entities."""
         for promise in promises:
             with suppress(*UNDECODABLE):
-                _, record = promised_append(promise.body)
-                self._described.setdefault(record.id, {})[promise.stream] = record
+                for _, record in all_promised(promise.body):
+                    self._described.setdefault(record.id, {})[promise.stream] = record
         for id, commit in self.transactions.items():
             stored = self._described[id]
             whole = joined(stored)
@@ -174,6 +198,8 @@ class Commits:
             self._found(commit.id, f"{stream} has {what}")
         if commit.transaction.rejected is not None and stored.events:
             self._found(commit.id, f"it was rejected, but {stream} has events of it")
+        if commit.transaction.follows is not None:
+            return  # The shares of a convoy's member are stored in any order.
         if stream != last and last in commit.stamps and commit.stamps[stream] <= commit.stamps[last]:
             self._found(commit.id, f"its stamp at {stream} is not later than that of its commit at {last}")
 

@@ -170,14 +170,14 @@ def check_acknowledged(
     operations = history.operations if isinstance(history, History) else tuple(history)
     shares = by_entity(operations)
     streams = contents.by_stream()
-    transactions = Commits(contents).transactions
+    commits = Commits(contents)
     violations: list[Violation] = []
     if entities is None:
         entities = sorted(shares)
     for entity in entities:
-        checked = _Acknowledged(
-            entity, streams.get(entity, []), shares.get(entity, []), refusals_decided_anew, transactions
-        )
+        # The caller of a convoy's member waits only for its events.
+        records = streams.get(entity, []) + commits.promised_outcomes.get(entity, [])
+        checked = _Acknowledged(entity, records, shares.get(entity, []), refusals_decided_anew, commits.transactions)
         violations += checked.by_key()
         violations += checked.by_command_id()
         if complete:
