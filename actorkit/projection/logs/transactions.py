@@ -6,15 +6,20 @@ before its cause that way, because the causes of every share precede the record 
 
 The cursors pass the pulled records later. Until then these are listed in ``Cursor.ahead``, and are not applied again.
 The list names a share by its transaction and stream, because a restore may store a promise at another position.
+
+The logs do not show the order of a convoy's members. So any record of a member pulls it, and with it the unapplied
+members that it follows. The causes of all members precede all records of the convoy. One pull is consumed in full or
+not at all. So the cursors always pass a record of the convoy, which exposes a fail-over that loses the convoy.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from hashlib import blake2b
-from itertools import chain, takewhile
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.ids import shard_of
@@ -24,7 +29,7 @@ from actorkit.projection.logs.causal import CausalReader
 from actorkit.projection.logs.cursors import Cursor
 from actorkit.projection.logs.reading import heads_of
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.promises import promised
+from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, transaction_id
 
@@ -32,6 +37,15 @@ _QUEUED_BATCHES: Final = 8
 """How far the merge is read ahead in search of a share. A share that lies further on is read from its stream."""
 _REMEMBERED_MAX: Final = 100_000
 """The number of streams of which the reader remembers what retention has removed."""
+_MEMBERS_MAX: Final = 10_000
+"""The number of applied members of convoys that the reader remembers. It reads the others again."""
+
+_Shares: TypeAlias = dict[str, list[Recorded]]
+"""The events of a transaction, by stream."""
+
+
+class _NotStored(Exception):
+    """Some events of a committed transaction are not in the logs yet."""
 
 
 class _Damaged(JournalCorrupt):
@@ -45,15 +59,19 @@ class Batch(NamedTuple):
     """The records that the cursors pass, in the order of the merge."""
     events: list[Recorded]
     """The records to apply, in order."""
+    starts: Mapping[str, tuple[int, int]] = {}
+    """For each transaction, the numbers of records and of events before its pull."""
+    has_groups: bool = False
+    """True if ``before`` may also leave out other transactions that precede the event."""
 
     def before(self, event: Recorded) -> Batch:
-        """Returns the part that precedes an event, or that precedes the event's transaction."""
-        id = transaction_id(event)
-
-        def is_before(record: Recorded) -> bool:
-            return transaction_id(record) != id if id else record is not event
-
-        return Batch([*takewhile(is_before, self.records)], [*takewhile(is_before, self.events)])
+        """Returns the part that precedes an event, or that precedes the pull of the event's transaction."""
+        if id := transaction_id(event):
+            records, events = self.starts[id]
+        else:
+            records = self.records.index(event)
+            events = self.events.index(event)
+        return self._replace(records=self.records[:records], events=self.events[:events])
 
     def ahead(self, cursors: Mapping[int, Cursor], moved: Mapping[int, Cursor]) -> str:
         """Returns ``Cursor.ahead`` for the time after this batch, which takes ``cursors`` to ``moved``."""
@@ -76,6 +94,19 @@ class Batch(NamedTuple):
         return "+".join(f"{name}.{at[0]}.{at[1]}" for name, at in ahead.items() if not is_removed(*at))
 
 
+class _Pull(NamedTuple):
+    """The search for the members of a convoy that one record pulls."""
+
+    first: Recorded
+    is_new: bool
+    is_applied: Callable[[str, Recorded], bool]
+    """Tells whether an event of the transaction with this id has been applied."""
+    visited: set[tuple[str, str]]
+    """The transaction and the stream of each share that the search has reached."""
+    found: list[tuple[str, _Shares]]
+    """The members with their ids, each after those that it follows."""
+
+
 class TransactionMerger:
     """Continues from a set of cursors. Make a new one after an error, or if a batch was not consumed in full."""
 
@@ -88,13 +119,19 @@ class TransactionMerger:
         """The merged records that no batch has passed, each with the id of its transaction, if any."""
         self._queued: dict[str, deque[Recorded]] = {}
         """The same records by transaction."""
+        self._events: dict[tuple[str, int], Recorded] = {}
+        """The events among them, by stream and sequence."""
+        self._members: set[str] = set()
+        """The ids of some applied members of convoys."""
+        self._cuts: dict[str, int] = {}
+        """For some streams, the position of a member's event before which all events are applied or removed."""
         self._has_more = True
         """False once the current call has read the merge to its end."""
         self.waits_for = ""
         """Describes the promise at which the last batch ended, if it did."""
 
     async def next(self, cursors: Mapping[int, Cursor]) -> Batch:
-        """Returns the batch after the stored cursors. Only its last transaction takes it beyond ``records_max``.
+        """Returns the batch after the stored cursors. Only its last pull takes it beyond ``records_max``.
 
         Raises ``BrokenLog``, and ``JournalCorrupt`` if the description of a transaction is damaged.
         """
@@ -104,26 +141,39 @@ class TransactionMerger:
             if not seen_before and not any(map(transaction_id, records)):
                 return Batch(records, records)
             self._enqueue(records)
-        batch, pulled = Batch([], []), set(_parse(cursors[0].ahead))
+        starts: dict[str, tuple[int, int]] = {}
+        batch, pulled = Batch([], [], starts), set(_parse(cursors[0].ahead))
         passed = {shard: cursor.position for shard, cursor in cursors.items()}
+
+        def is_due(event: Recorded) -> bool:
+            return event.position > passed[event.shard] and event.position >= self._cuts.get(event.stream, 0)
+
+        def is_applied(id: str, event: Recorded) -> bool:
+            return not is_due(event) or _name(id, event.stream) in pulled
+
         while self._queue and not self.is_full(batch):
             record, id = self._queue[0]
             if not id:
                 batch.events.append(record)
-            elif _name(id, record.stream) not in pulled:
+            elif _name(id, record.stream) not in pulled and (record.sequence or id not in self._members):
                 try:
-                    shares = await self._pull(record, id, is_new=len(batch.records) >= seen_before)
+                    found = await self._pull(record, id, is_applied, is_new=len(batch.records) >= seen_before)
+                except _NotStored:
+                    break
                 except _Damaged:
                     if batch.records:
                         break  # The next call raises it.
                     raise
-                if shares is None:
-                    break
-                for stream, events in shares.items():
-                    if (name := _name(id, stream)) not in pulled:
-                        pulled.add(name)
-                        # A process of release 0.2.0 passes shares one by one.
-                        batch.events.extend(each for each in events if each.position > passed[each.shard])
+                if len(found) > 1 or id in starts:
+                    batch = batch._replace(has_groups=True)
+                start = len(batch.records), len(batch.events)
+                for member, shares in found:
+                    starts.setdefault(member, start)
+                    for stream, events in shares.items():
+                        if (name := _name(member, stream)) not in pulled:
+                            pulled.add(name)
+                            # A process of release 0.2.0 passes shares one by one.
+                            batch.events.extend(filter(is_due, events))
             self._dequeue()
             batch.records.append(record)
             passed[record.shard] = record.position
@@ -152,16 +202,25 @@ class TransactionMerger:
             self._queue.append((record, id))
             if id:
                 self._queued.setdefault(id, deque()).append(record)
+                if record.sequence:
+                    self._events[record.stream, record.sequence] = record
 
     def _dequeue(self) -> None:
-        _, id = self._queue.popleft()
+        record, id = self._queue.popleft()
         if id:
+            # A stream that was removed as a whole uses its sequences again.
+            if self._events.get((record.stream, record.sequence)) is record:
+                del self._events[record.stream, record.sequence]
+            if record.stream in self._cuts and self._cuts[record.stream] <= record.position:
+                del self._cuts[record.stream]
             self._queued[id].popleft()
             if not self._queued[id]:
                 del self._queued[id]
 
-    async def _pull(self, first: Recorded, id: str, *, is_new: bool) -> dict[str, list[Recorded]] | None:
-        """Returns the events of a transaction by stream, or ``None`` if some of them are not stored yet.
+    async def _pull(
+        self, first: Recorded, id: str, is_applied: Callable[[str, Recorded], bool], *, is_new: bool
+    ) -> list[tuple[str, _Shares]]:
+        """Returns the transactions to apply at a record, in order, each with its id. Raises ``_NotStored``.
 
         ``is_new`` says that the current call has read ``first``. Missing shares then usually come with the next call.
         """
@@ -174,15 +233,64 @@ class TransactionMerger:
                 )
             self._enqueue(await self._read())
         described = _described_in(last, id)
+        if described.follows is not None:
+            pull = _Pull(first, is_new, is_applied, {(id, first.stream)}, [])
+            await self._add_member(pull, id, described)
+            if len(self._members) >= _MEMBERS_MAX:
+                self._members.clear()
+            self._members.update(member for member, _ in pull.found)
+            return pull.found
         if not first.sequence and first.stream != described.shares[-1].stream:
             # This record has not committed the transaction, and has nothing to apply.
-            return {}
-        events = await self._collect(first, described.shares, is_new=is_new)
+            return []
+        return [(id, await self._shares_of(first, id, described, is_new=is_new))]
+
+    async def _add_member(self, pull: _Pull, id: str, described: TransactionRecord) -> None:
+        """Adds the unapplied members that a member follows, and then that member."""
+        shares = await self._shares_of(pull.first, id, described, is_new=pull.is_new)
+        pull.visited.update((id, stream) for stream in shares)
+        for events in shares.values():
+            if events and not pull.is_applied(id, events[0]):
+                before = await self._event_before(events[0])
+                if before is None:
+                    # Retention may have removed events that the merge has read. They must not come after this one.
+                    self._cuts[events[0].stream] = events[0].position
+                elif (writer := transaction_id(before)) and not pull.is_applied(writer, before):
+                    await self._add_predecessor(pull, writer, before)
+        for named in described.follows or ():
+            if named.id not in self._members and (named.id, named.share.stream) not in pull.visited:
+                records = [each for each in self._queued.get(named.id, ()) if each.outcome is not None]
+                records = records or await self._read_share(pull.first, named.id, named.share, is_member=True)
+                if records:
+                    await self._add_predecessor(pull, named.id, records[-1])
+        pull.found.append((id, shares))
+
+    async def _add_predecessor(self, pull: _Pull, id: str, last: Recorded) -> None:
+        """As ``_add_member``, given the last record of one of the member's appends."""
+        if (id, last.stream) not in pull.visited:
+            pull.visited.add((id, last.stream))
+            await self._add_member(pull, id, _described_in(last, id))
+
+    async def _event_before(self, event: Recorded) -> Recorded | None:
+        """Returns the event that precedes this one in its stream. ``None`` means that it is passed or removed."""
+        before = None
+        if self._events.get((event.stream, event.sequence)) is event:
+            before = self._events.get((event.stream, event.sequence - 1))
+        elif event.sequence > 1:
+            before = next(iter(await self._store.read_stream(event.stream, after=event.sequence - 2, limit=1)), None)
+        if before is None or before.position >= event.position:
+            return None
+        return before
+
+    async def _shares_of(self, first: Recorded, id: str, described: TransactionRecord, *, is_new: bool) -> _Shares:
+        """Returns the events of the transaction ``id``, which the record ``first`` pulls."""
+        collect = partial(self._collect, first, id, is_new=is_new, is_member=described.follows is not None)
+        events = await collect(described.shares)
         while events and described.layout is Layout.EXCERPT:
-            records = chain(queued, *events.values())
+            records = chain(self._queued.get(id, ()), *events.values())
             known = [_described_in(each, id) for each in records if each.outcome is not None]
             if listing := next((each for each in known if each.layout is Layout.LISTING), None):
-                return await self._collect(first, listing.shares, is_new=is_new)
+                return await collect(listing.shares)
             # Retention has removed both listings. The other shares name their neighbours, and lie nearby in the merge.
             if self._may_read_ahead():
                 self._enqueue(await self._read())
@@ -190,40 +298,40 @@ class TransactionMerger:
             more = [share for each in known for share in each.shares if share.events and share.stream not in events]
             if not more:
                 break
-            further = await self._collect(first, [*dict.fromkeys(more)], is_new=is_new)
-            if further is None:
-                return None
-            events |= further
+            events |= await collect([*dict.fromkeys(more)])
         return events
 
     def _may_read_ahead(self) -> bool:
         return self._has_more and len(self._queue) < _QUEUED_BATCHES * self._records_max
 
     async def _collect(
-        self, first: Recorded, shares: Sequence[Share], *, is_new: bool
-    ) -> dict[str, list[Recorded]] | None:
-        """As ``_pull``, for some shares of the transaction."""
-        id = transaction_id(first)
-        queued = self._queued[id]
+        self, first: Recorded, id: str, shares: Sequence[Share], *, is_new: bool, is_member: bool
+    ) -> _Shares:
+        """As ``_shares_of``, for some shares of the transaction."""
         wanted = [share for share in shares if share.events]
         missing = wanted
-        while (missing := _missing(missing, queued)) and self._may_read_ahead():
+        while (missing := _missing(missing, self._queued.get(id, ()))) and self._may_read_ahead():
             self._enqueue(await self._read())
         if missing and is_new and not self._has_more:
-            return None
+            raise _NotStored
         events = {share.stream: list[Recorded]() for share in wanted}
-        for record in queued:
+        for record in self._queued.get(id, ()):
             if record.sequence and record.stream in events:
                 events[record.stream].append(record)
         for share in missing:
-            if (found := await self._streams.read(first, id, share)) is None:
-                self.waits_for = (
-                    f"transaction {id} is committed, but {share.stream} has not stored its events yet. The node that "
-                    f"owns or takes over shard {shard_of(share.stream, self._store.shards)} stores them"
-                )
-                return None
+            found = await self._read_share(first, id, share, is_member=is_member)
             events[share.stream] = found or events[share.stream]
         return events
+
+    async def _read_share(self, first: Recorded, id: str, share: Share, *, is_member: bool) -> list[Recorded]:
+        found = await self._streams.read(first, id, share, is_member=is_member)
+        if found is None:
+            self.waits_for = (
+                f"transaction {id} is committed, but {share.stream} has not stored its events yet. The node that "
+                f"owns or takes over shard {shard_of(share.stream, self._store.shards)} stores them"
+            )
+            raise _NotStored
+        return found
 
 
 class _StreamReader:
@@ -232,30 +340,33 @@ class _StreamReader:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._heads: Mapping[int, int] = {}
-        self._starts: dict[str, tuple[int, str] | None] = {}
-        """The stamp and the transaction of a stream's first event, or ``None`` if it has no event.
+        self._starts: dict[str, tuple[int, str, int] | None] = {}
+        """The stamp, the transaction and the sequence of a stream's first event, or ``None`` if it has no event.
 
         A stream without events had no promise of a transaction within ``_heads`` by the time that this was read.
         """
 
-    async def read(self, first: Recorded, id: str, share: Share) -> list[Recorded] | None:
+    async def read(self, first: Recorded, id: str, share: Share, *, is_member: bool) -> list[Recorded] | None:
         """Returns the events of a share that retention has left, or ``None`` if the share is still a promise."""
         store = self._store
         if first.position > self._heads.get(first.shard, 0) or len(self._starts) >= _REMEMBERED_MAX:
             self._heads, self._starts = await heads_of(store), {}
         if share.stream in self._starts:
             start = self._starts[share.stream]
-            if start is None or (start[0] > stamp_of(first.metadata) and start[1] != id):
+            if start is None or start[2] > share.after + share.events:
+                return []
+            # The stream of a convoy's member may begin with an earlier member, whose stamp is later than ``first``.
+            if not is_member and start[0] > stamp_of(first.metadata) and start[1] != id:
                 return []
         found = await store.read_stream(share.stream, after=share.after, limit=share.events)
         if events := [each for each in found if transaction_id(each) == id]:
             return events
         if found and found[0].sequence > share.after + share.events:
             # Retention has cut the stream after the share. The check of the log below could load a whole segment.
-            self._starts[share.stream] = stamp_of(found[0].metadata), transaction_id(found[0])
+            self._starts[share.stream] = _start_at(found[0])
             return []
         promise = await promise_of(store, share.stream)
-        if promise is not None and _id_in(promise.body, share.stream) == id:
+        if promise is not None and id in _ids_in(promise.body, share.stream):
             return None
         if events := await events_of(store, id, share):
             return events
@@ -264,8 +375,12 @@ class _StreamReader:
             raise JournalUnavailable(f"The records of {first.stream} changed while they were read. Retry.")
         if promise is None:
             found = await store.read_stream(share.stream, after=0, limit=1)
-            self._starts[share.stream] = (stamp_of(found[0].metadata), transaction_id(found[0])) if found else None
+            self._starts[share.stream] = _start_at(found[0]) if found else None
         return []
+
+
+def _start_at(event: Recorded) -> tuple[int, str, int]:
+    return stamp_of(event.metadata), transaction_id(event), event.sequence
 
 
 def _missing(shares: Sequence[Share], records: Sequence[Recorded]) -> list[Share]:
@@ -284,9 +399,9 @@ def _described_in(record: Recorded, id: str) -> TransactionRecord:
     return transaction
 
 
-def _id_in(promise: bytes, stream: str) -> str:
+def _ids_in(promise: bytes, stream: str) -> list[str]:
     try:
-        return promised(promise)[1].id
+        return [transaction.id for _, transaction in all_promised(promise)]
     except UNDECODABLE as error:
         raise _damaged(f"promise of {stream}") from error
 

@@ -127,7 +127,7 @@ class OrderedProjector(Projector):
         failure = next(iter(found.foreign.values()), None)
         if failure is not None:
             found = self._letters.sort(_split_dropped(batch.before(failure.record).events, letters)[0], ())
-        failure = next(iter((await self._output.take(db, found.wanted)).values()), failure)
+        failure = await self._take_whole(db, batch, found.wanted) or failure
         consumed = batch if failure is None else batch.before(failure.record)
         await self._settle(db, letters, consumed.events, failure)
         await forget_deleted(db, self._output, consumed.events)
@@ -142,6 +142,21 @@ class OrderedProjector(Projector):
             lasts[0] = lasts.get(0, self._cursors[0])._replace(ahead=ahead)
         pages = [Page(shard, self._cursors[shard], last, by_shard.get(shard, [])) for shard, last in lasts.items()]
         return await self._move(db, pages) if pages else []
+
+    async def _take_whole(self, db: AsyncConnection, batch: Batch, wanted: Sequence[Recorded]) -> FailedEvent | None:
+        """Applies the wanted events that ``Batch.before`` leaves for the first one that fails. Returns that failure."""
+        if not batch.has_groups:
+            return next(iter((await self._output.take(db, wanted)).values()), None)
+        async with db.begin_nested() as savepoint:
+            failure = next(iter((await self._output.take(db, wanted)).values()), None)
+            if failure is None:
+                return None
+            # The output has kept all earlier transactions, also those that were pulled with the failed one.
+            await savepoint.rollback()
+        earlier = batch.before(failure.record)
+        kept = {(each.shard, each.position) for each in earlier.events}
+        wanted = [each for each in wanted if (each.shard, each.position) in kept]
+        return await self._take_whole(db, earlier, wanted) or failure
 
     async def _settle(
         self, db: AsyncConnection, letters: Sequence[Letter], consumed: list[Recorded], failure: FailedEvent | None
