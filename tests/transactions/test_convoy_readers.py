@@ -1,6 +1,8 @@
 """Every reader of the journal understands convoys. A scribe stores them step by step, without a node."""
 
+import asyncio
 import random
+from contextlib import suppress
 from itertools import groupby
 
 import pytest
@@ -8,7 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from actorkit import Rejected
+from actorkit import Rejected, atomically
+from actorkit.errors import CallError
 from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import ANY, Append, Appended, Promise
@@ -16,10 +19,19 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_rejection
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.testing.checkers import Operation, Outcome, audit_journal, check_acknowledged, read_contents
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions.history import promised_records, read_transaction
 from actorkit.transactions.losses import losses
 from actorkit.transactions.promises import completed, convoy_body, encode_draft
-from actorkit.transactions.records import CallRecord, Layout, Predecessor, Share, TransactionRecord, record_for
+from actorkit.transactions.records import (
+    CallRecord,
+    Layout,
+    Predecessor,
+    Share,
+    TransactionRecord,
+    record_for,
+    record_in,
+)
 from actorkit.transactions.shares import record_at, transaction_id
 from actorkit.transactions.verifying import verify_journal
 from tests.projection.boxes import ask
@@ -27,7 +39,7 @@ from tests.projection.conftest import url as url
 from tests.replication.kit import cli
 from tests.support.tiers import slow
 from tests.transactions.consumer import Consumer, identity, stored
-from tests.transactions.ledger import Scribe, WatchedJournal, interleave, stream
+from tests.transactions.ledger import Pocket, Scribe, WatchedJournal, interleave, stream
 from tests.transactions.test_merging import reads_of_plain_merge
 from tests.transactions.test_projections import EVENTS, caught_up, stop_at
 from tests.transactions.test_verify import faults_of, ignored
@@ -295,6 +307,62 @@ async def test_dropping_a_member_keeps_those_that_were_pulled_with_it(tmp_path):
     async with Projections(journal, url, [failing]) as tables:
         await tables.caught_up(failing)
         assert [cents for _, _, cents in await ask(tables, EVENTS)] == [1, 3, 5]
+
+
+class CheckedJournal(FaultyJournal):
+    """Audits itself after each deciding commit, when the held entities have only promises."""
+
+    def __init__(self):
+        super().__init__(MemoryJournal())
+        self.problems = []
+
+    async def append(self, batch):
+        await asyncio.sleep(0.002)
+        results = await super().append(batch)
+        if any(each.promises for each in batch):
+            self.problems += audit_journal(await read_contents(self.inner))
+        return results
+
+
+@pytest.mark.verifies("P24")
+@pytest.mark.parametrize("seed", [0, slow(1), slow(2)])
+async def test_the_convoys_of_a_node_with_faults_are_read_in_a_serial_order(actor_system, seed):
+    chance = random.Random(seed)
+    journal = CheckedJournal()
+    system = await actor_system(Pocket, journal=journal)
+    faults = [BatchFault.UNCERTAIN_LOST, BatchFault.UNCERTAIN_STORED, BatchFault.UNAVAILABLE, *[None] * 17]
+    journal.on_append = lambda _: chance.choice(faults)
+
+    async def call(caller):
+        for n in range(5):
+            pockets = [system.get(Pocket, id) for id in chance.sample("abcde", chance.randint(2, 3))]
+            calls = [each.book([1] * chance.choice([0, 1, 1, 2])) for each in pockets]
+            if chance.random() < 0.1:
+                calls.append(pockets[-1].refuse())
+            with suppress(CallError, Rejected):
+                await atomically(*calls, idempotency_key=f"{caller}-{n}")
+
+    await asyncio.gather(*map(call, range(24)))
+    journal.on_append = None
+    await atomically(*(system.get(Pocket, id).book([1]) for id in "abcde"))
+    assert journal.problems == []
+    assert await faults_of(journal.inner) == []
+
+    records = await stored(journal.inner)
+    described = [record_in(each.outcome) for each in records if each.outcome is not None]
+    listings = {each.id: each for each in described if each.layout is not Layout.EXCERPT}
+    assert any(each.follows for each in listings.values())
+    for records_max in 1, 100:
+        consumer = Consumer(journal.inner, records_max)
+        while await consumer.step() or await consumer.step():
+            pass
+        events = [event for batch in consumer.batches for event in batch]
+        assert len(events) == sum(each.sequence > 0 for each in records)
+        versions = {}
+        for id, _ in groupby(events, transaction_id):
+            for share in listings[id].shares:
+                assert versions.get(share.stream, 0) == share.after
+                versions[share.stream] = share.after + share.events
 
 
 # -------------------------------------------------------------------------------------------- verify and the checkers

@@ -120,7 +120,8 @@ class TransactionMerger:
         self._queued: dict[str, deque[Recorded]] = {}
         """The same records by transaction."""
         self._events: dict[tuple[str, int], Recorded] = {}
-        """The events among them, by stream and sequence."""
+        """The events among them, by stream and sequence, once the reader has met a convoy."""
+        self._has_convoys = False
         self._members: set[str] = set()
         """The ids of some applied members of convoys."""
         self._cuts: dict[str, int] = {}
@@ -202,17 +203,18 @@ class TransactionMerger:
             self._queue.append((record, id))
             if id:
                 self._queued.setdefault(id, deque()).append(record)
-                if record.sequence:
+                if self._has_convoys and record.sequence:
                     self._events[record.stream, record.sequence] = record
 
     def _dequeue(self) -> None:
         record, id = self._queue.popleft()
-        if id:
+        if id and self._has_convoys:
             # A stream that was removed as a whole uses its sequences again.
             if self._events.get((record.stream, record.sequence)) is record:
                 del self._events[record.stream, record.sequence]
             if record.stream in self._cuts and self._cuts[record.stream] <= record.position:
                 del self._cuts[record.stream]
+        if id:
             self._queued[id].popleft()
             if not self._queued[id]:
                 del self._queued[id]
@@ -234,6 +236,9 @@ class TransactionMerger:
             self._enqueue(await self._read())
         described = _described_in(last, id)
         if described.follows is not None:
+            if not self._has_convoys:
+                self._has_convoys = True
+                self._events = {(each.stream, each.sequence): each for each, at in self._queue if at and each.sequence}
             pull = _Pull(first, is_new, is_applied, {(id, first.stream)}, [])
             await self._add_member(pull, id, described)
             if len(self._members) >= _MEMBERS_MAX:
