@@ -1,8 +1,8 @@
 """Forms the convoys of one node, sends them off, and gives each member its fate. See ``convoy.py``.
 
 A transaction *rides* if two of its entities are busy, and this node's other transactions want one of them too. It first
-gets its turn from ``Admission``, which bounds the riders. Riders that have a common entity form a group. A group
-departs when none of its entities is on a trip of this node. So the next convoy gathers meanwhile, as in group commit.
+gets its turn from ``Admission``, which bounds the riders. It then waits in a lane (``lanes.py``). The lane's next
+convoy gathers during its present trip, as in group commit.
 
 An entity is *stalled* if it has sent a trip back, cannot be reached, or is on a trip that is overdue. Its riders then
 give up their turns and wait for an empty query to that entity, so that they hold up nobody else.
@@ -11,11 +11,12 @@ give up their turns and wait for an empty query to that entity, so that they hol
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
+from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias
 
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable
@@ -27,6 +28,7 @@ from actorkit.transactions.convoy_feature import ConvoyFeature
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
+from actorkit.transactions.lanes import Lane, Lanes
 from actorkit.transactions.order import KnownLevels, busy_by_node, by_node
 from actorkit.transactions.records import TransactionRecord
 
@@ -42,6 +44,8 @@ _SHARED_S: Final = 2.0
 _PATIENCE_MIN_S: Final = 0.1
 _OVERDUE_S: Final = 0.2
 """A trip is overdue when it has taken this much longer than twice its patience."""
+_PAUSE_SHARE: Final = 0.5
+"""After a trip, the next convoy waits for its callers for at most this share of the time that it took."""
 _PROBE_S: Final = 5.0
 _REMEMBERED_MAX: Final = 16_384
 
@@ -89,10 +93,13 @@ class _Trip:
     streams: list[str]
     began_s: float
     timer: asyncio.TimerHandle | None = None
+    """Finds the trip overdue. It is ``None`` once the trip has freed its lane."""
     confirmations: dict[tuple[str, float], asyncio.Future[Verdict]] = field(
         default_factory=dict[tuple[str, float], asyncio.Future[Verdict]]
     )
     unconfirmed: int = 0
+    expected: int = 0
+    """The value of ``Lane.expected`` after the trip."""
 
 
 class Departures:
@@ -116,7 +123,7 @@ class Departures:
         self._node_of = node_of
         self._context = copy_context()
         """A trip must not inherit the context variables of one of its callers."""
-        self.feature = ConvoyFeature(services, has_guards=has_guards, answered=self._schedule)
+        self.feature = ConvoyFeature(services, has_guards=has_guards, answered=self._depart_soon)
         self.wanted: dict[str, int] = {}
         """The number of this node's transactions that have their turn, by each of their entities."""
         self.keys: dict[str | None, str] = {}
@@ -124,13 +131,10 @@ class Departures:
         self._shared_until_s: dict[str, float] = {}
         self._rejecting: set[str] = set()
         """The entities that have rejected members on their last trip, and passed none."""
-        self._waiting: list[Rider] = []
-        self._on_trip: dict[str, _Trip] = {}
-        self._claimed: set[str] = set()
-        """The entities of the trips and of the waiting riders. A new rider that has one of them cannot depart yet."""
+        self._lanes = Lanes[Rider]()
+        self._due: dict[Lane[Rider], None] = {}
         self._probes: dict[str, asyncio.Future[Any]] = {}
         """The unanswered query to each stalled entity."""
-        self._is_scheduled = False
         self._trip_s = 0.0
         """The moving average of the time that a trip takes until its verdict."""
 
@@ -148,53 +152,64 @@ class Departures:
         return self.feature.may_be_used()
 
     def board(self, rider: Rider) -> None:
-        self._waiting.append(rider)
-        if self._claimed.isdisjoint(rider.requests):
-            self._schedule()
-        self._claimed.update(rider.requests)
+        self._schedule(self._lanes.add(rider, self._loop.time()))
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._loop.call_soon(self._depart, context=self._context)
+    def _schedule(self, lane: Lane[Rider]) -> None:
+        """Have a lane depart in the next turn of the loop, if it is due."""
+        if lane.is_due:
+            if not self._due:
+                self._depart_soon()
+            self._due[lane] = None
+
+    def _depart_soon(self) -> None:
+        self._loop.call_soon(self._depart, context=self._context)
 
     # --------------------------------------------------------------------------------------------------- the way there
 
     def _depart(self) -> None:
-        self._is_scheduled = False
         if self.feature.is_awaited and not self.feature.is_on:
             return
-        waiting = self._waiting
-        # A rider that ends its turn lets another one board.
-        self._waiting = []
-        self._claimed = set()
-        for stream in {stream: None for rider in waiting for stream in rider.requests}:
+        due = self._due
+        self._due = {}
+        for lane in due:
+            # It may have been merged since.
+            if lane.is_due:
+                for each in self._lanes.renew(lane, self._loop.time()):
+                    self._depart_from(each)
+
+    def _depart_from(self, lane: Lane[Rider]) -> None:
+        for stream in {stream: None for rider in lane.waiting for stream in rider.requests}:
             if not self._is_reachable(pid_of(stream)):
                 self._probe(stream)
-        staying: list[Rider] = []
-        for streams, group in _groups([rider for rider in waiting if self._is_ready(rider)]):
-            if streams.isdisjoint(self._on_trip):
-                riders, group = _first_trip(group)
-                self._send(riders)
-            staying += group
-            self._claimed |= streams
-        self._claimed.update(self._on_trip)
-        self._waiting[:0] = staying
+        ready: list[Rider] = []
+        for rider in lane.waiting:
+            leave = self._way_out(rider)
+            if leave is None:
+                ready.append(rider)
+            else:
+                # Not at once, because its turn goes to another rider, which changes the lanes.
+                self._loop.call_soon(leave)
+        riders, lane.waiting = _first_trip(ready)
+        lane.expected = 0
+        if riders:
+            lane.trips += 1
+            self._send(riders)
+        else:
+            self._schedule(lane)
 
-    def _is_ready(self, rider: Rider) -> bool:
-        """Return whether a rider may depart. If not, end its turn."""
+    def _way_out(self, rider: Rider) -> Callable[[], None] | None:
+        """Return the function that ends a rider's turn, or ``None`` if the rider may depart."""
         call = rider.call
         now_s = self._loop.time()
         if call.has_ended or call.deadline - now_s < min(self._trip_s, now_s - call.begun_s):
             # If its deadline passed during the trip, its outcome would be unknown.
-            rider.trip_aborted(Verdict(error=Unavailable(call.pid.id, "it has waited for a convoy until its deadline")))
-        elif not self.feature.is_on or rider.trips + rider.stalls >= _SETBACKS_MAX:
-            rider.run_alone()
-        elif self._probes and (stalled := self._probes.keys() & rider.requests.keys()):
-            rider.wait_for(min(stalled), self._probes[min(stalled)])
-        else:
-            return True
-        return False
+            error = Unavailable(call.pid.id, "it has waited for a convoy until its deadline")
+            return partial(rider.trip_aborted, Verdict(error=error))
+        if not self.feature.is_on or rider.trips + rider.stalls >= _SETBACKS_MAX:
+            return rider.run_alone
+        if self._probes and (stalled := self._probes.keys() & rider.requests.keys()):
+            return partial(rider.wait_for, min(stalled), self._probes[min(stalled)])
+        return None
 
     def _send(self, riders: list[Rider]) -> None:
         now_s = self._loop.time()
@@ -231,7 +246,6 @@ class Departures:
         )
         trip = _Trip(riders, streams, now_s)
         trip.timer = self._loop.call_later(2 * min(patience_s, hold_s) + _OVERDUE_S, self._overdue, trip)
-        self._on_trip.update(dict.fromkeys(streams, trip))
         for stream in streams:
             if len(numbers[stream]) >= _SHARED_FROM:
                 self._shared_until_s.pop(stream, None)
@@ -280,16 +294,16 @@ class Departures:
             verdict = Verdict(error=error)
         self._levels.learn(verdict.levels)
         if verdict.error is None:
+            if trip.timer is not None:
+                trip.expected = min(len(self._lanes.of(trip.streams[0]).waiting) + len(trip.riders), _MEMBERS_MAX)
             self._trip_s += (self._loop.time() - trip.began_s - self._trip_s) / 4
             again = self._give_fates(trip, verdict.fates)
         else:
             again = self._give_error(trip, verdict)
-        self._waiting[:0] = again
+        for rider in again:
+            self.board(rider)
         if not trip.unconfirmed:
             self._end(trip)
-        elif again:
-            # The trip may have been overdue, and have ended already.
-            self._schedule()
 
     def _give_fates(self, trip: _Trip, fates: Sequence[Fate]) -> list[Rider]:
         """Return the riders that take the next trip."""
@@ -361,44 +375,36 @@ class Departures:
             self._end(trip)
 
     def _end(self, trip: _Trip) -> None:
-        """Let the next convoy depart. An earlier departure would only wait at the entities, with fewer members."""
-        if trip.timer is not None:
-            trip.timer.cancel()
-            trip.timer = None
-            for stream in trip.streams:
-                del self._on_trip[stream]
-        self._schedule()
+        """Let the next convoy depart, once the callers of this one have had the time to send their next transactions.
+
+        It could only wait at the entities before. Without the pause, the callers would split into two smaller convoys.
+        """
+        if trip.timer is None:
+            return
+        trip.timer.cancel()
+        trip.timer = None
+        lane = self._lanes.of(trip.streams[0])
+        lane.trips -= 1
+        lane.expected = trip.expected
+        if not lane.trips and not lane.is_due:
+            pause_s = _PAUSE_SHARE * min(self._trip_s, self._loop.time() - trip.began_s)
+            self._loop.call_later(pause_s, self._end_pause, lane)
+        self._schedule(lane)
+
+    def _end_pause(self, lane: Lane[Rider]) -> None:
+        lane.expected = 0
+        self._schedule(lane)
 
 
-def _groups(riders: Sequence[Rider]) -> list[tuple[set[str], list[Rider]]]:
-    """Split riders into groups without a common entity. Return each group's entities and riders, in their order."""
-    linked: dict[str, set[str]] = {}
-    for rider in riders:
-        streams: set[str] = set()
-        for stream in rider.requests:
-            other = linked.setdefault(stream, {stream})
-            if other is streams:
-                continue
-            if len(other) > len(streams):
-                streams, other = other, streams
-            streams |= other
-            linked.update(dict.fromkeys(other, streams))
-    groups: dict[int, tuple[set[str], list[Rider]]] = {}
-    for rider in riders:
-        streams = linked[next(iter(rider.requests))]
-        groups.setdefault(id(streams), (streams, []))[1].append(rider)
-    return list(groups.values())
-
-
-def _first_trip(group: Collection[Rider]) -> tuple[list[Rider], list[Rider]]:
-    """Split a group into the members of its next trip and the rest."""
+def _first_trip(waiting: Iterable[Rider]) -> tuple[list[Rider], list[Rider]]:
+    """Split a lane's riders into the members of its next trip and the rest. The oldest come first."""
     riders: list[Rider] = []
     rest: list[Rider] = []
     keys: set[str] = set()
     members_max = _MEMBERS_MAX
     calls = 0
     size_bytes = 0
-    for rider in group:
+    for rider in sorted(waiting, key=attrgetter("call.begun_s")):
         # A rider's work is wasted if the trip is too long for it, so it takes ever shorter ones.
         members_max = min(members_max, _MEMBERS_MAX >> max(rider.trips - 1, 0))
         calls += len(rider.call.args)

@@ -1,0 +1,94 @@
+"""Groups the transactions that wait for a convoy by their entities. This module does no I/O.
+
+Transactions that have a common entity share a *lane*, and a lane has one trip at a time. A lane keeps its entities for
+a while. Otherwise thirty nights of a hotel would fall apart into many small convoys, which overlap with those of other
+nodes, and wait for each other in a chain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final, Generic, Protocol, TypeVar
+
+
+class _Transaction(Protocol):
+    @property
+    def requests(self) -> Collection[str]:
+        """Its entities."""
+        ...
+
+
+T = TypeVar("T", bound=_Transaction)
+
+_AGE_MAX_S: Final = 2.0
+"""An older lane is formed anew, so that one transaction does not tie two sales together for good."""
+
+
+@dataclass(slots=True, eq=False)
+class Lane(Generic[T]):
+    formed_s: float
+    streams: list[str]
+    waiting: list[T]
+    trips: int = 0
+    """The trips that keep it from departing. There are several only after lanes were merged."""
+    expected: int = 0
+    """For a moment after a trip, it does not depart with fewer transactions than this."""
+
+    @property
+    def is_due(self) -> bool:
+        return not self.trips and len(self.waiting) >= self.expected
+
+
+class Lanes(Generic[T]):
+    """Finds a lane by any of its entities. A lane exists while it has a trip or a waiting transaction."""
+
+    def __init__(self) -> None:
+        self._lanes: dict[str, Lane[T]] = {}
+
+    def of(self, stream: str) -> Lane[T]:
+        return self._lanes[stream]
+
+    def add(self, transaction: T, now_s: float) -> Lane[T]:
+        """Let a transaction wait in the lane of its entities, and return that lane."""
+        lane: Lane[T] | None = None
+        new: list[str] = []
+        for stream in transaction.requests:
+            other = self._lanes.get(stream)
+            if other is None:
+                new.append(stream)
+            elif lane is None:
+                lane = other
+            elif other is not lane:
+                lane = self._merge(lane, other)
+        if lane is None:
+            lane = Lane(now_s, [], [])
+        lane.streams += new
+        for stream in new:
+            self._lanes[stream] = lane
+        lane.waiting.append(transaction)
+        return lane
+
+    def _merge(self, one: Lane[T], other: Lane[T]) -> Lane[T]:
+        if len(other.streams) > len(one.streams):
+            return self._merge(other, one)
+        one.streams += other.streams
+        one.waiting += other.waiting
+        one.trips += other.trips
+        one.formed_s = min(one.formed_s, other.formed_s)
+        self._lanes.update(dict.fromkeys(other.streams, one))
+        other.streams = []
+        other.waiting = []
+        return one
+
+    def renew(self, lane: Lane[T], now_s: float) -> list[Lane[T]]:
+        """Return the lanes that take the place of one without a trip. Each has waiting transactions."""
+        if lane.waiting and now_s < lane.formed_s + _AGE_MAX_S:
+            return [lane]
+        for stream in lane.streams:
+            del self._lanes[stream]
+        lane.streams = []
+        waiting = lane.waiting
+        lane.waiting = []
+        formed = [self.add(each, now_s) for each in waiting]
+        return [each for each in dict.fromkeys(formed) if each.waiting]
