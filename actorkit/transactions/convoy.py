@@ -16,7 +16,7 @@ Nodes exchange these types. Add fields only at the end, with defaults.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final, Literal
 
 import msgspec
@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from actorkit.errors import OutcomeUnknown
 from actorkit.ids import Trace
 from actorkit.transactions.hops import Fate, Hop, HopSignature, Verdict, record_of
-from actorkit.transactions.records import Layout, Predecessor, Share, encode_record
+from actorkit.transactions.records import Layout, Predecessor, Share, TransactionRecord, encode_record
 
 MEMBER_MAX_BYTES: Final = 64_000
 """A member whose arguments, events, messages and replies are larger runs alone."""
@@ -61,6 +61,8 @@ class ConvoyHop(Hop, frozen=True, array_like=True, gc=False):
     """How often the trip goes from one node to another."""
     patience_s: float = 0.0
     """A hop that has waited this long for its entity is sent back, because other members may not need that entity."""
+    state_actors: tuple[str, ...] = ()
+    """The held entities that are a ``StateActor``."""
 
 
 def in_doubt(stream: str, why: str) -> Verdict:
@@ -72,20 +74,19 @@ def may_have_committed(verdict: Verdict) -> bool:
     return isinstance(verdict.error, OutcomeUnknown) or any(fate.what == "stored" for fate in verdict.fates)
 
 
-def fates_of(members: Sequence[Member], record_max_bytes: int) -> tuple[Fate, ...]:
+def fates_of(members: Sequence[Member], state_actors: Collection[str], record_max_bytes: int) -> tuple[Fate, ...]:
     """Decide the members of a convoy that has visited all its entities."""
     fates: list[Fate] = []
     undone: set[str] = set()
     """The entities that have kept the events of an earlier member which does not take effect."""
-    order = _Order()
+    order = _Order(state_actors)
     for member in members:
         fate = _fate_of(member, undone, order, record_max_bytes)
         fates.append(fate)
-        shares = member.hop.shares
-        if fate.what == "stored" and fate.rejected is None:
-            order.add(member.id, shares)
+        if fate.record is not None and fate.rejected is None:
+            order.add(fate.record)
         else:
-            undone.update([share.stream for share in shares[: member.kept] if share.events])
+            undone.update([share.stream for share in member.hop.shares[: member.kept] if share.events])
     return tuple(fates)
 
 
@@ -109,35 +110,43 @@ def _fate_of(member: Member, undone: set[str], order: _Order, record_max_bytes: 
 
 
 class _Order:
-    """Finds ``TransactionRecord.follows`` for the members that take effect, in their order."""
+    """Finds ``TransactionRecord.follows`` for the members that take effect, in their order.
 
-    def __init__(self) -> None:
-        self._writers: dict[str, Predecessor] = {}
-        """The last member with events at each entity."""
+    Retention removes the record of a ``StateActor`` within seconds, so the order must not rest on such a record.
+    """
+
+    def __init__(self, state_actors: Collection[str]) -> None:
+        self._state_actors = frozenset(state_actors)
+        self._writers: dict[str, list[Predecessor]] = {}
+        """For each entity, what stands for the last member with events there."""
         self._readers: dict[str, list[Predecessor]] = {}
-        """The members since then that have events only elsewhere."""
+        """The same for the members since then, which have events only elsewhere."""
 
     def predecessors(self, shares: Sequence[Share]) -> tuple[Predecessor, ...]:
-        found: dict[str, Predecessor] = {}
+        found: list[Predecessor] = []
         for share in shares:
-            if share.events:
-                for reader in self._readers.get(share.stream, ()):
-                    found[reader.id] = reader
-            elif share.stream in self._writers:
-                writer = self._writers[share.stream]
-                found[writer.id] = writer
-        return tuple(found.values())
+            if share.events and share.stream in self._readers:
+                found += self._readers[share.stream]
+            if not share.events or share.stream in self._state_actors:
+                found += self._writers.get(share.stream, ())
+        return tuple(dict.fromkeys(found))
 
-    def add(self, id: str, shares: Sequence[Share]) -> None:
-        written = None
-        for share in shares:
+    def add(self, record: TransactionRecord) -> None:
+        written = [share for share in record.shares if share.events]
+        lasting = [share for share in written if share.stream not in self._state_actors]
+        if lasting:
+            stand_ins = [Predecessor(record.id, lasting[0])]
+        elif written:
+            stand_ins = [each for each in record.follows or () if each.share.stream not in self._state_actors]
+            stand_ins.append(Predecessor(record.id, written[0]))
+        else:
+            return
+        for share in record.shares:
             if share.events:
-                written = Predecessor(id, share)
-                self._writers[share.stream] = written
+                self._writers[share.stream] = stand_ins
                 self._readers.pop(share.stream, None)
-        for share in shares:
-            if written is not None and not share.events:
-                self._readers.setdefault(share.stream, []).append(written)
+            else:
+                self._readers.setdefault(share.stream, []).extend(stand_ins)
 
 
 _decode_hop: Final = msgspec.msgpack.Decoder(ConvoyHop).decode

@@ -14,10 +14,12 @@ from msgspec.structs import replace
 
 from actorkit._util.slices import SLICE_S
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.ids import NO_TRACE
 from actorkit.journal.records import GUARD, Append, Feature, Promise
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.handling.output_gate import Answer
+from actorkit.persistence.records import metadata_of
 from actorkit.persistence.recovering.kept_state import Change
 from actorkit.transactions.convoy import (
     MEMBER_MAX_BYTES,
@@ -116,8 +118,11 @@ class ConvoyParticipant(Participant):
                 size_bytes += _size_bytes(members[number].hop) - _size_bytes(member.hop)
         events = [event for number in self._kept for event in self._works[number].decision.events]
         entity.held_change = Change(version, events, None)
+        state_actors = convoy.state_actors
+        if entity.entity_type.keeps_state:
+            state_actors += (entity.stream,)
         if len(convoy.stops) == 1:
-            self._decide_members(members, time_us)
+            self._decide_members(members, fates_of(members, state_actors, record_max_bytes(entity)), time_us)
             return
         guard = Promise(entity.shard.number, self._epoch, entity.stream, GUARD)
         onward = replace(
@@ -128,6 +133,7 @@ class ConvoyParticipant(Participant):
             promises=(*convoy.promises, guard),
             members=tuple(members),
             numbers=convoy.numbers[1:],
+            state_actors=state_actors,
         )
         self._send_on(onward, None)
 
@@ -158,32 +164,27 @@ class ConvoyParticipant(Participant):
             entity.is_damaged = True
         return result
 
-    def _decide_members(self, members: Sequence[Member], time_us: int) -> None:
-        """Decide the convoy as its last entity, and commit it if there is anything to store."""
+    def _decide_members(self, members: Sequence[Member], fates: tuple[Fate, ...], time_us: int) -> None:
+        """Commit the convoy as its last entity, if there is anything to store."""
         entity = self._entity
-        fates = fates_of(members, record_max_bytes(entity))
         verdict = Verdict(levels=self._levels, fates=fates)
         if not may_have_committed(verdict):
             self._abort(verdict)
             return
         self._undo(fates)
         answers = self._answers(verdict, is_deciding=True)
-        if_outdated = outdated
-        if not answers:
-            only_promises = Append(entity.shard.number, self._epoch, entity.stream, self._version(), (), time_us, b"")
-            answers = [Answer(self._call, verdict, None, only_promises.expected, only_promises, False)]
-            # It leaves no record. After a commit in doubt it is stored again, and nothing shows whether it was before.
-            if_outdated = _outdated_perhaps_later
-        promises = _promises(self._convoy.promises, members, fates, entity.services.stamps.next(time_us))
         for answer in answers:
-            assert answer.append is not None
-            answer.append = replace(answer.append, promises=promises)
-            answer.if_outdated = if_outdated
-            if answer.append.events:
-                # The later appends depend on this one through their expected version.
-                break
-            if answer is answers[0]:
-                promises = tuple({each.shard: each for each in self._convoy.promises}.values())
+            answer.if_outdated = outdated
+        stamp = entity.services.stamps.next(time_us)
+        if not answers:
+            version = self._version()
+            metadata = metadata_of(self._call.command_id, "", NO_TRACE, stamp)
+            only_promises = Append(entity.shard.number, self._epoch, entity.stream, version, (), time_us, metadata)
+            answers.append(Answer(self._call, verdict, None, version, only_promises, False))
+            # It leaves no record. After a commit in doubt it is stored again, and nothing shows whether it was before.
+            answers[0].if_outdated = _outdated_perhaps_later
+        assert answers[0].append is not None
+        answers[0].append = replace(answers[0].append, promises=_promises(self._hop.promises, members, fates, stamp))
         self._commit(answers)
 
     # ---------------------------------------------------------------------------------------------------- the way back
@@ -266,7 +267,8 @@ class ConvoyParticipant(Participant):
             if record.rejected is None:
                 answer.attachments = work.decision.attachments
                 answer.effects = work.decision.effects
-                answer.views = work.views
+                if self._kept and number == self._kept[-1]:
+                    answer.views = work.views
                 answer.undo = work.decision.undo
             answers.append(answer)
         if answers:

@@ -213,18 +213,19 @@ class Departures:
 
     def _send(self, riders: list[Rider]) -> None:
         now_s = self._loop.time()
-        numbers: dict[str, list[int]] = {}
-        for number, rider in enumerate(riders):
-            for stream in rider.requests:
-                numbers.setdefault(stream, []).append(number)
+        numbers: dict[str, list[int]] = {stream: [] for rider in riders for stream in rider.requests}
         nodes = {stream: self._node_of(stream) for stream in numbers}
         busy_nodes = {stream: node for stream, node in nodes.items() if self._levels.of(stream)}
         ranks = busy_by_node(by_node(self._levels.ranks(numbers), nodes.__getitem__), busy_nodes)
         streams = [stream for _, stream in ranks]
         places = {stream: place for place, stream in enumerate(streams)}
+        # The appends are stored on the way back. In this order, a projection meets the members one after another.
+        riders.sort(key=lambda rider: (-rider.trips, -max(map(places.__getitem__, rider.requests))))
         contexts = self._services.provided(Holds).contexts
         members: list[Member] = []
-        for rider in riders:
+        for number, rider in enumerate(riders):
+            for stream in rider.requests:
+                numbers[stream].append(number)
             expects_rejection = rider.expects_rejection
             if expects_rejection is None:
                 expects_rejection = not self._rejecting.isdisjoint(rider.requests)

@@ -106,13 +106,6 @@ def all_promised(body: bytes) -> list[tuple[Append, TransactionRecord]]:
     return found
 
 
-def promised(body: bytes) -> tuple[Append, TransactionRecord]:
-    """Decode a stored promise into its append and its transaction. Raises one of ``UNDECODABLE`` if it is damaged."""
-    stored = _decode_body(body)
-    record = decode_record(stored.record)
-    return completed(_decode_draft(stored.draft), record, stamp=stored.stamp, fulfils=True), record
-
-
 def completed(
     draft: Append, record: TransactionRecord, *, stamp: int, fulfils: bool, is_joined: bool = False
 ) -> Append:

@@ -89,8 +89,8 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     follows: tuple[Predecessor, ...] | None = None
     """``None`` unless a convoy has committed the transaction. The logs do not show the order of a convoy's members.
 
-    A member follows the event before each of its shares that has events. It also follows the members listed here, with
-    which it shares an entity at which one of the two has no events.
+    A member follows the event before each of its shares that has events. It also follows the members listed here. They
+    have a common entity with it at which one of the two has no events, or whose records are soon removed.
     """
 
     def error(self) -> Rejected | None:

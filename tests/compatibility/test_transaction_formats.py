@@ -23,7 +23,7 @@ from actorkit.testing.contract.kit import OWNER, take_shards
 from actorkit.testing.contract.promises import pending
 from actorkit.transactions.hop_handlers import HOPS
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Request, Stop, Verdict
-from actorkit.transactions.promises import committed, encode_draft, promised
+from actorkit.transactions.promises import all_promised, committed, encode_draft
 from actorkit.transactions.records import (
     CallRecord,
     Layout,
@@ -149,7 +149,7 @@ def test_a_promise_has_the_recorded_bytes():
         assert bytes(is_joined) == msgspec.msgpack.encode(False)
         sent = msgspec.structs.replace(promise, body=msgspec.msgpack.encode(fields))
         assert committed([sent], decode_record(record), stamp) == (promise,)
-        assert promised(promise.body)[0].stream == promise.stream
+        assert [append.stream for append, _ in all_promised(promise.body)] == [promise.stream]
 
 
 async def test_a_node_completes_the_recorded_transactions_and_knows_their_keys():

@@ -325,7 +325,7 @@ class CheckedJournal(FaultyJournal):
 
 
 @pytest.mark.verifies("P24")
-@pytest.mark.parametrize("seed", [0, slow(1), slow(2)])
+@pytest.mark.parametrize("seed", [0, 3, slow(1), slow(2), slow(22), slow(30)])
 async def test_the_convoys_of_a_node_with_faults_are_read_in_a_serial_order(actor_system, seed):
     chance = random.Random(seed)
     journal = CheckedJournal()

@@ -30,6 +30,7 @@ from actorkit.queries.entities import (
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
 from actorkit.transactions.history import TransactionSummary
+from actorkit.transactions.shares import transaction_id
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
@@ -63,7 +64,8 @@ async def entity(page: Page) -> web.Response:
     # A promise is read first, so that its events are found even if they are stored meanwhile.
     promised = [] if is_part else await known_promise(store, name)
     newest = await version_at(store, name)
-    promised = [record for record in promised if record.sequence > newest]
+    # The last event of each transaction. A convoy's promise has several transactions.
+    promised = list({transaction_id(record): record for record in promised if record.sequence > newest}.values())
     pending = [] if is_part else await pending_calls(store, name, limit=_PENDING_MAX)
     if not newest and not pending and not promised and not is_part:
         detail = "It never had any, retention has removed them, or a restore has lost them. Ids are case-sensitive."
@@ -103,7 +105,7 @@ async def entity(page: Page) -> web.Response:
         "entity.html",
         later=later_events,
         transactions=await transactions_of(store, name, timeline.events + later_events),
-        promised=await timeline_events(promised[-1:], None),
+        promised=await timeline_events(promised, None),
         pending=pending,
         most=_PENDING_MAX,
         step=_EVENTS,
@@ -158,7 +160,7 @@ async def _latest_state(
         path=path,
         state=state,
         transaction=transactions.get(version),
-        promised=await timeline_events(promised[-1:], None),
+        promised=await timeline_events(promised, None),
         pending=pending,
         most=_PENDING_MAX,
     )
