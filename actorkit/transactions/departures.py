@@ -28,8 +28,8 @@ from actorkit.transactions.convoy_feature import ConvoyFeature
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
-from actorkit.transactions.lanes import Lane, Lanes
-from actorkit.transactions.order import KnownLevels, busy_by_node, by_node
+from actorkit.transactions.lanes import AGE_MAX_S, Lane, Lanes
+from actorkit.transactions.order import SHARED_FROM, KnownLevels, busy_by_node, by_node
 from actorkit.transactions.records import TransactionRecord
 
 _MEMBERS_MAX: Final = 128
@@ -37,10 +37,8 @@ _CALLS_MAX: Final = 512
 """The limit on the calls of all members, and so on the entities of a trip and on the work for its verdict."""
 _SETBACKS_MAX: Final = 8
 """A transaction runs alone after this many trips without a result, or waits for a stalled entity."""
-_SHARED_FROM: Final = 3
-"""An entity is shared while this many of the node's running transactions want it."""
-_SHARED_S: Final = 2.0
-"""It stays so for this long after a trip with as many. Else the first callers to return would run alone."""
+_SHARING: Final = 1.5
+"""A trip with this many members per entity makes its lane shared. Else the first callers to return would run alone."""
 _PATIENCE_MIN_S: Final = 0.1
 _OVERDUE_S: Final = 0.2
 """A trip is overdue when it has taken this much longer than twice its patience."""
@@ -128,7 +126,6 @@ class Departures:
         """The number of this node's transactions that have their turn, by each of their entities."""
         self.keys: dict[str | None, str] = {}
         """The idempotency keys on trips that may still commit, each with the trip's first entity."""
-        self._shared_until_s: dict[str, float] = {}
         self._rejecting: set[str] = set()
         """The entities that have rejected members on their last trip, and passed none."""
         self._lanes = Lanes[Rider]()
@@ -138,16 +135,13 @@ class Departures:
         self._trip_s = 0.0
         """The moving average of the time that a trip takes until its verdict."""
 
-    def suits(self, streams: Iterable[str]) -> bool:
-        """Return whether a transaction with these entities should ride."""
-        shared: list[str] = []
-        for stream in streams:
-            was_shared = stream in self._shared_until_s and self._shared_until_s[stream] > self._loop.time()
-            if was_shared or (stream in self.wanted and self.wanted[stream] + 1 >= _SHARED_FROM):
-                shared.append(stream)
-        if not shared:
+    def suits(self, streams: Iterable[str], busy: list[str]) -> bool:
+        """Return whether a transaction with these entities should ride. Those in ``busy`` have a level."""
+        wanted = self.wanted
+        shared = [stream for stream in streams if stream in wanted and wanted[stream] + 1 >= SHARED_FROM]
+        if len({*shared, *busy}) < 2:
             return False
-        if len(shared) == 1 and not any(self._levels.of(stream) for stream in streams if stream != shared[0]):
+        if not shared and not any(self._lanes.is_shared(stream, self._loop.time()) for stream in busy):
             return False
         return self.feature.may_be_used()
 
@@ -195,7 +189,8 @@ class Departures:
             lane.trips += 1
             self._send(riders)
         else:
-            self._schedule(lane)
+            # To remove it, if it is still idle then.
+            self._loop.call_later(AGE_MAX_S, self._schedule, lane)
 
     def _way_out(self, rider: Rider) -> Callable[[], None] | None:
         """Return the function that ends a rider's turn, or ``None`` if the rider may depart."""
@@ -247,11 +242,8 @@ class Departures:
         )
         trip = _Trip(riders, streams, now_s)
         trip.timer = self._loop.call_later(2 * min(patience_s, hold_s) + _OVERDUE_S, self._overdue, trip)
-        for stream in streams:
-            if len(numbers[stream]) >= _SHARED_FROM:
-                self._shared_until_s.pop(stream, None)
-                self._shared_until_s[stream] = now_s + _SHARED_S
-        _trim(self._shared_until_s)
+        if sum(map(len, convoy.numbers)) >= _SHARING * len(streams):
+            self._lanes.of(streams[0]).shared_until_s = now_s + AGE_MAX_S
         self._services.counters.convoys += 1
         self._services.counters.convoy_members += len(riders)
         # If routing gives up on the hop, the convoy may still commit. No member may be sent again then.
@@ -288,7 +280,8 @@ class Departures:
             del contexts[rider.call.command_id]
             if not isinstance(error, OutcomeUnknown):
                 self.keys.pop(rider.call.key, None)
-        _trim(self.keys)
+        while len(self.keys) > _REMEMBERED_MAX:
+            del self.keys[next(iter(self.keys))]
         if error is None:
             verdict = answer.result()
         else:
@@ -418,8 +411,3 @@ def _first_trip(waiting: Iterable[Rider]) -> tuple[list[Rider], list[Rider]]:
             riders.append(rider)
             keys.add(key)
     return riders, rest
-
-
-def _trim(entries: dict[Any, Any]) -> None:
-    while len(entries) > _REMEMBERED_MAX:
-        del entries[next(iter(entries))]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from math import inf
 from typing import Final, Generic, Protocol, TypeVar
 
 
@@ -21,7 +22,7 @@ class _Transaction(Protocol):
 
 T = TypeVar("T", bound=_Transaction)
 
-_AGE_MAX_S: Final = 2.0
+AGE_MAX_S: Final = 2.0
 """An older lane is formed anew, so that one transaction does not tie two sales together for good."""
 
 
@@ -32,6 +33,8 @@ class Lane(Generic[T]):
     waiting: list[T]
     trips: int = 0
     """The trips that keep it from departing. There are several only after lanes were merged."""
+    shared_until_s: float = -inf
+    """For a while after a trip whose members had many entities in common, the lane attracts all their transactions."""
     expected: int = 0
     """For a moment after a trip, it does not depart with fewer transactions than this."""
 
@@ -41,13 +44,16 @@ class Lane(Generic[T]):
 
 
 class Lanes(Generic[T]):
-    """Finds a lane by any of its entities. A lane exists while it has a trip or a waiting transaction."""
+    """Finds a lane by any of its entities."""
 
     def __init__(self) -> None:
         self._lanes: dict[str, Lane[T]] = {}
 
     def of(self, stream: str) -> Lane[T]:
         return self._lanes[stream]
+
+    def is_shared(self, stream: str, now_s: float) -> bool:
+        return stream in self._lanes and now_s < self._lanes[stream].shared_until_s
 
     def add(self, transaction: T, now_s: float) -> Lane[T]:
         """Let a transaction wait in the lane of its entities, and return that lane."""
@@ -76,14 +82,15 @@ class Lanes(Generic[T]):
         one.waiting += other.waiting
         one.trips += other.trips
         one.formed_s = min(one.formed_s, other.formed_s)
+        one.shared_until_s = max(one.shared_until_s, other.shared_until_s)
         self._lanes.update(dict.fromkeys(other.streams, one))
         other.streams = []
         other.waiting = []
         return one
 
     def renew(self, lane: Lane[T], now_s: float) -> list[Lane[T]]:
-        """Return the lanes that take the place of one without a trip. Each has waiting transactions."""
-        if lane.waiting and now_s < lane.formed_s + _AGE_MAX_S:
+        """Return the lanes that take the place of one without a trip: itself, unless it is old."""
+        if lane.streams and now_s < lane.formed_s + AGE_MAX_S:
             return [lane]
         for stream in lane.streams:
             del self._lanes[stream]
@@ -91,4 +98,6 @@ class Lanes(Generic[T]):
         waiting = lane.waiting
         lane.waiting = []
         formed = [self.add(each, now_s) for each in waiting]
+        for each in formed:
+            each.shared_until_s = lane.shared_until_s
         return [each for each in dict.fromkeys(formed) if each.waiting]
