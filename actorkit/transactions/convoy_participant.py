@@ -185,6 +185,7 @@ class ConvoyParticipant(Participant):
             answers[0].if_outdated = _outdated_perhaps_later
         assert answers[0].append is not None
         answers[0].append = replace(answers[0].append, promises=_promises(self._hop.promises, members, fates, stamp))
+        entity.services.writers[entity.shard.number].expects_followers = True
         self._commit(answers)
 
     # ---------------------------------------------------------------------------------------------------- the way back
