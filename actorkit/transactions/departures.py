@@ -39,7 +39,7 @@ _SETBACKS_MAX: Final = 8
 """A transaction runs alone after this many trips without a result, or waits for a stalled entity."""
 _SHARING: Final = 1.5
 """A trip with this many members per entity makes its lane shared. Else the first callers to return would run alone."""
-_PATIENCE_MIN_S: Final = 0.1
+_PATIENCE_MIN_S: Final = 0.2
 _OVERDUE_S: Final = 0.2
 """A trip is overdue when it has taken this much longer than twice its patience."""
 _PAUSE_SHARE: Final = 0.5
@@ -229,7 +229,7 @@ class Departures:
             if rider.call.key is not None:
                 self.keys[rider.call.key] = streams[0]
         # Twice as long each time, in case the entity is only slower than the earlier trips have shown.
-        patience_s = max(_PATIENCE_MIN_S, 2 * self._trip_s) * 2 ** max([rider.stalls for rider in riders])
+        patience_s = max(_PATIENCE_MIN_S, 3 * self._trip_s) * 2 ** max([rider.stalls for rider in riders])
         hold_s = max([rider.hold_s for rider in riders])
         convoy = ConvoyHop(
             stops_of(ranks, dict.fromkeys(streams, ()), busy_nodes),

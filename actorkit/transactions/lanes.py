@@ -23,7 +23,8 @@ class _Transaction(Protocol):
 T = TypeVar("T", bound=_Transaction)
 
 AGE_MAX_S: Final = 2.0
-"""An older lane is formed anew, so that one transaction does not tie two sales together for good."""
+"""An older lane is formed anew from its links, so that one transaction does not tie two sales together for good."""
+_LINKS_MAX: Final = 1_000
 
 
 @dataclass(slots=True, eq=False)
@@ -31,6 +32,8 @@ class Lane(Generic[T]):
     formed_s: float
     streams: list[str]
     waiting: list[T]
+    links: dict[tuple[str, ...], None]
+    """The entities of each transaction since it was formed."""
     trips: int = 0
     """The trips that keep it from departing. There are several only after lanes were merged."""
     shared_until_s: float = -inf
@@ -41,6 +44,12 @@ class Lane(Generic[T]):
     @property
     def is_due(self) -> bool:
         return not self.trips and len(self.waiting) >= self.expected
+
+    def clear(self) -> None:
+        """Empty a lane that others have replaced."""
+        self.streams = []
+        self.waiting = []
+        self.links = {}
 
 
 class Lanes(Generic[T]):
@@ -57,9 +66,17 @@ class Lanes(Generic[T]):
 
     def add(self, transaction: T, now_s: float) -> Lane[T]:
         """Let a transaction wait in the lane of its entities, and return that lane."""
+        streams = tuple(transaction.requests)
+        lane = self._join(streams, now_s)
+        lane.waiting.append(transaction)
+        if len(lane.links) < _LINKS_MAX:
+            lane.links[streams] = None
+        return lane
+
+    def _join(self, streams: tuple[str, ...], now_s: float) -> Lane[T]:
         lane: Lane[T] | None = None
         new: list[str] = []
-        for stream in transaction.requests:
+        for stream in streams:
             other = self._lanes.get(stream)
             if other is None:
                 new.append(stream)
@@ -68,11 +85,10 @@ class Lanes(Generic[T]):
             elif other is not lane:
                 lane = self._merge(lane, other)
         if lane is None:
-            lane = Lane(now_s, [], [])
+            lane = Lane(now_s, [], [], {})
         lane.streams += new
         for stream in new:
             self._lanes[stream] = lane
-        lane.waiting.append(transaction)
         return lane
 
     def _merge(self, one: Lane[T], other: Lane[T]) -> Lane[T]:
@@ -80,12 +96,12 @@ class Lanes(Generic[T]):
             return self._merge(other, one)
         one.streams += other.streams
         one.waiting += other.waiting
+        one.links |= other.links
         one.trips += other.trips
         one.formed_s = min(one.formed_s, other.formed_s)
         one.shared_until_s = max(one.shared_until_s, other.shared_until_s)
         self._lanes.update(dict.fromkeys(other.streams, one))
-        other.streams = []
-        other.waiting = []
+        other.clear()
         return one
 
     def renew(self, lane: Lane[T], now_s: float) -> list[Lane[T]]:
@@ -94,10 +110,10 @@ class Lanes(Generic[T]):
             return [lane]
         for stream in lane.streams:
             del self._lanes[stream]
-        lane.streams = []
+        links = lane.links
         waiting = lane.waiting
-        lane.waiting = []
-        formed = [self.add(each, now_s) for each in waiting]
+        lane.clear()
+        formed = [self._join(streams, now_s) for streams in links] + [self.add(each, now_s) for each in waiting]
         for each in formed:
             each.shared_until_s = lane.shared_until_s
-        return [each for each in dict.fromkeys(formed) if each.waiting]
+        return [each for each in dict.fromkeys(formed) if each.streams]
