@@ -90,6 +90,8 @@ class _Trip:
     riders: list[Rider]
     streams: list[str]
     began_s: float
+    is_full: bool
+    """True if it has left riders behind."""
     timer: asyncio.TimerHandle | None = None
     """Finds the trip overdue. It is ``None`` once the trip has freed its lane."""
     confirmations: dict[tuple[str, float], asyncio.Future[Verdict]] = field(
@@ -133,17 +135,21 @@ class Departures:
         self._probes: dict[str, asyncio.Future[Any]] = {}
         """The unanswered query to each stalled entity."""
         self._trip_s = 0.0
-        """The moving average of the time that a trip takes until its verdict."""
+        """The time that a trip takes until its verdict. It rises at once, and falls slowly."""
 
     def suits(self, streams: Iterable[str], busy: list[str]) -> bool:
         """Return whether a transaction with these entities should ride. Those in ``busy`` have a level."""
-        wanted = self.wanted
-        shared = [stream for stream in streams if stream in wanted and wanted[stream] + 1 >= SHARED_FROM]
-        if len({*shared, *busy}) < 2:
-            return False
-        if not shared and not any(self._lanes.is_shared(stream, self._loop.time()) for stream in busy):
-            return False
-        return self.feature.may_be_used()
+        shared: list[str] = []
+        for stream in streams:
+            if stream in self.wanted and self.wanted[stream] + 1 >= SHARED_FROM:
+                shared.append(stream)
+            elif stream in self._probes or (stream in self._lanes.of and self._is_shared(self._lanes.of[stream])):
+                # Its riders may have no turn just now. Lone transactions would keep getting in before their convoy.
+                shared.append(stream)
+        return bool(shared) and len({*shared, *busy}) > 1 and self.feature.may_be_used()
+
+    def _is_shared(self, lane: Lane[Rider]) -> bool:
+        return self._loop.time() < lane.shared_until_s
 
     def board(self, rider: Rider) -> None:
         self._schedule(self._lanes.add(rider, self._loop.time()))
@@ -187,7 +193,7 @@ class Departures:
         lane.expected = 0
         if riders:
             lane.trips += 1
-            self._send(riders)
+            self._send(lane, riders)
         else:
             # To remove it, if it is still idle then.
             self._loop.call_later(AGE_MAX_S, self._schedule, lane)
@@ -206,7 +212,7 @@ class Departures:
             return partial(rider.wait_for, min(stalled), self._probes[min(stalled)])
         return None
 
-    def _send(self, riders: list[Rider]) -> None:
+    def _send(self, lane: Lane[Rider], riders: list[Rider]) -> None:
         now_s = self._loop.time()
         numbers: dict[str, list[int]] = {stream: [] for rider in riders for stream in rider.requests}
         nodes = {stream: self._node_of(stream) for stream in numbers}
@@ -229,7 +235,7 @@ class Departures:
             if rider.call.key is not None:
                 self.keys[rider.call.key] = streams[0]
         # Twice as long each time, in case the entity is only slower than the earlier trips have shown.
-        patience_s = max(_PATIENCE_MIN_S, 3 * self._trip_s) * 2 ** max([rider.stalls for rider in riders])
+        patience_s = max(_PATIENCE_MIN_S, 2 * self._trip_s) * 2 ** max([rider.stalls for rider in riders])
         hold_s = max([rider.hold_s for rider in riders])
         convoy = ConvoyHop(
             stops_of(ranks, dict.fromkeys(streams, ()), busy_nodes),
@@ -240,10 +246,10 @@ class Departures:
             crossings=sum([nodes[one] != nodes[other] for one, other in pairwise(streams)]),
             patience_s=patience_s,
         )
-        trip = _Trip(riders, streams, now_s)
+        trip = _Trip(riders, streams, now_s, is_full=bool(lane.waiting))
         trip.timer = self._loop.call_later(2 * min(patience_s, hold_s) + _OVERDUE_S, self._overdue, trip)
         if sum(map(len, convoy.numbers)) >= _SHARING * len(streams):
-            self._lanes.of(streams[0]).shared_until_s = now_s + AGE_MAX_S
+            lane.shared_until_s = now_s + AGE_MAX_S + patience_s
         self._services.counters.convoys += 1
         self._services.counters.convoy_members += len(riders)
         # If routing gives up on the hop, the convoy may still commit. No member may be sent again then.
@@ -288,9 +294,11 @@ class Departures:
             verdict = Verdict(error=error)
         self._levels.learn(verdict.levels)
         if verdict.error is None:
-            if trip.timer is not None:
-                trip.expected = min(len(self._lanes.of(trip.streams[0]).waiting) + len(trip.riders), _MEMBERS_MAX)
-            self._trip_s += (self._loop.time() - trip.began_s - self._trip_s) / 4
+            has_room = not trip.is_full and all(fate.what != "deferred" for fate in verdict.fates)
+            if has_room and trip.timer is not None:
+                trip.expected = min(len(self._lanes.of[trip.streams[0]].waiting) + len(trip.riders), _MEMBERS_MAX)
+            took_s = self._loop.time() - trip.began_s
+            self._trip_s = max(took_s, (3 * self._trip_s + took_s) / 4)
             again = self._give_fates(trip, verdict.fates)
         else:
             again = self._give_error(trip, verdict)
@@ -377,7 +385,7 @@ class Departures:
             return
         trip.timer.cancel()
         trip.timer = None
-        lane = self._lanes.of(trip.streams[0])
+        lane = self._lanes.of[trip.streams[0]]
         lane.trips -= 1
         lane.expected = trip.expected
         if not lane.trips and not lane.is_due:

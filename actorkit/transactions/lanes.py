@@ -53,16 +53,11 @@ class Lane(Generic[T]):
 
 
 class Lanes(Generic[T]):
-    """Finds a lane by any of its entities."""
+    """The lanes of one node."""
 
     def __init__(self) -> None:
-        self._lanes: dict[str, Lane[T]] = {}
-
-    def of(self, stream: str) -> Lane[T]:
-        return self._lanes[stream]
-
-    def is_shared(self, stream: str, now_s: float) -> bool:
-        return stream in self._lanes and now_s < self._lanes[stream].shared_until_s
+        self.of: dict[str, Lane[T]] = {}
+        """The lane of each entity that has one."""
 
     def add(self, transaction: T, now_s: float) -> Lane[T]:
         """Let a transaction wait in the lane of its entities, and return that lane."""
@@ -77,7 +72,7 @@ class Lanes(Generic[T]):
         lane: Lane[T] | None = None
         new: list[str] = []
         for stream in streams:
-            other = self._lanes.get(stream)
+            other = self.of.get(stream)
             if other is None:
                 new.append(stream)
             elif lane is None:
@@ -88,7 +83,7 @@ class Lanes(Generic[T]):
             lane = Lane(now_s, [], [], {})
         lane.streams += new
         for stream in new:
-            self._lanes[stream] = lane
+            self.of[stream] = lane
         return lane
 
     def _merge(self, one: Lane[T], other: Lane[T]) -> Lane[T]:
@@ -100,7 +95,7 @@ class Lanes(Generic[T]):
         one.trips += other.trips
         one.formed_s = min(one.formed_s, other.formed_s)
         one.shared_until_s = max(one.shared_until_s, other.shared_until_s)
-        self._lanes.update(dict.fromkeys(other.streams, one))
+        self.of.update(dict.fromkeys(other.streams, one))
         other.clear()
         return one
 
@@ -109,7 +104,7 @@ class Lanes(Generic[T]):
         if lane.streams and now_s < lane.formed_s + AGE_MAX_S:
             return [lane]
         for stream in lane.streams:
-            del self._lanes[stream]
+            del self.of[stream]
         links = lane.links
         waiting = lane.waiting
         lane.clear()

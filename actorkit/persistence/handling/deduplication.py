@@ -39,12 +39,14 @@ class DeduplicatedEntity(Protocol):
 class Deduplicator:
     """Recognizes repeated calls to one active entity, and answers each with the outcome of its first execution."""
 
-    __slots__ = ("_entity", "_gate", "_resent", "keys")
+    __slots__ = ("_entity", "_gate", "_read_for", "_resent", "keys")
 
     def __init__(self, entity: DeduplicatedEntity, gate: OutputGate, *, stored_keys: bytes | None) -> None:
         """Create the deduplicator. ``stored_keys`` has the fingerprints of all the entity's keys, if they are known."""
         self._entity = entity
         self._gate = gate
+        self._read_for = ""
+        """The id of the last convoy whose keys were looked up."""
         self._resent: ResentCalls | None = None
         self.keys = gate.keys = Keys(gate.services, entity, stored_keys=stored_keys)
 
@@ -76,12 +78,17 @@ class Deduplicator:
         return "answered"
 
     def check_members(self, convoy: Call[Any], members: list[Call[Any]]) -> list[bool] | None:
-        """Return whether the key of each member of a convoy is new, or ``None`` if the convoy waits as in ``check``."""
-        are_new = self.keys.are_new(members)
-        if are_new is None:
+        """Return whether the key of each member of a convoy is certainly new.
+
+        Return ``None`` if the convoy waits for a read, as in ``check``. It does so only once.
+        """
+        recalled = self.keys.recall_all(members)
+        if None in recalled and convoy.command_id != self._read_for:
+            self._read_for = convoy.command_id
             self.keys.members = members
             self._start_look_up(convoy)
-        return are_new
+            return None
+        return [each == "new" for each in recalled]
 
     def forget_look_ups(self) -> None:
         """Discard the cached results of journal reads. Call this when the entity has no waiting calls left."""

@@ -126,23 +126,18 @@ class Keys:
         what = f"the idempotency key table of {call.pid}"
         return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
 
-    def are_new(self, calls: Sequence[Call[Any]]) -> list[bool] | None:
+    def recall_all(self, calls: Sequence[Call[Any]]) -> list[Recalled | None]:
         """Like ``recall``, for calls with different keys that are to run together."""
         count = self._count
-        are_new: list[bool] = []
+        found: list[Recalled | None] = []
         for call in calls:
             assert call.key is not None
-            recalled = self.recall(call, call.key)
-            if recalled is None:
-                break
-            are_new.append(recalled == "new")
-            if self._count is not None:
+            found.append(self.recall(call, call.key))
+            if self._count is not None and found[-1] == "new":
                 # Together they must stay within ``keys_max``.
-                self._count += are_new[-1]
+                self._count += 1
         self._count = count
-        if len(are_new) < len(calls):
-            return None
-        return are_new
+        return found
 
     def _is_ruled_out(self, call: Call[Any], key: str) -> bool:
         """Return True if the filter lacks a key, and reaches as far back as a look-up of that key would."""
@@ -280,7 +275,7 @@ class Keys:
         for key in keys:
             self.known.pop(key, None)
         for call in entity.waiting or ():
-            if (call.key in keys or call.handler.kind.has_members) and call.progress == "queued":
+            if call.key in keys and call.progress == "queued":
                 call.fail(Unavailable(entity.stream, f"the journal cannot be read: {error}"))
         entity.handle_waiting()
 
