@@ -113,6 +113,7 @@ class Network:
         self.stalled = []
         self.shards = [self.region.shard_of(stream) for stream in self.streams]
         self.region._coordinator.begin = self.region.services.provided(Holds).begin = self.begin
+        self.region._coordinator.departures._begin = self.begin
 
     def begin(self, hop):
         loop, chance, held = asyncio.get_running_loop(), self.chance, hop.args[0].held

@@ -3,17 +3,24 @@
 import asyncio
 import random
 from itertools import groupby
+from unittest.mock import patch
 
 import pytest
 
 from actorkit import Rejected, atomically
 from actorkit.errors import CallError, OutcomeUnknown
+from actorkit.journal.records import GUARD
+from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.testing import ActorSystems
+from actorkit.transactions import convoy_participant
+from actorkit.transactions.departures import Departures
+from actorkit.transactions.holds import Holds
+from actorkit.transactions.hops import again
 from actorkit.transactions.records import joined, record_for, record_in
 from actorkit.transactions.shares import transaction_id
 from actorkit.transactions.verifying import verify_journal
 from tests.support.waiting import until
-from tests.transactions.bank import TooLittle, Wallet
+from tests.transactions.bank import NotYet, TooLittle, Wallet
 from tests.transactions.consumer import Consumer, stored
 from tests.transactions.late_links import FAULTS, Network, SlowJournal
 
@@ -110,13 +117,13 @@ def balances(history, records):
     return cents
 
 
-async def play(systems):
+async def play(systems, clients=(1, 1, 2, 3)):
     chance = random.Random(systems.seed)
     journal = SlowJournal(chance)
     system = await systems(Wallet, journal=journal, shards=chance.choice([2, 8, 8]))
     bank = Bank(system, chance)
     journal.inner.on_append = lambda _: chance.choice(FAULTS) if chance.random() < 0.05 else None
-    await asyncio.gather(*map(bank.client, range(chance.choice([1, 1, 2, 3]))))
+    await asyncio.gather(*map(bank.client, range(chance.choice(clients))))
     await until(
         lambda: system.region.memory.all_idle and not any(each.unanswered for each in bank.links.values()), within_s=300
     )
@@ -132,6 +139,7 @@ async def play(systems):
     ids = [id for batch in consumer.batches for id, _ in groupby(batch, transaction_id)]
     assert len(ids) == len(set(ids)), "an ordered projection has split a transaction"
     assert cents == balances(bank.history, records)
+    return system.counters
 
 
 @pytest.mark.verifies("P24")
@@ -146,3 +154,100 @@ def test_a_transaction_takes_effect_once_and_its_outcome_is_true(seed):
 @pytest.mark.parametrize("number", range(500))
 def test_with_fresh_seeds(sim_seed, number):
     test_a_transaction_takes_effect_once_and_its_outcome_is_true(1000 * sim_seed + number)
+
+
+def play_convoys(seed):
+    """Return the node's counters."""
+    systems = ActorSystems(seed)
+    return systems.run(play(systems, clients=(6, 10)))
+
+
+@pytest.mark.verifies("P24")
+@pytest.mark.parametrize("seed", [0, 1, 2, 57])
+def test_a_member_of_a_convoy_takes_effect_once_and_its_outcome_is_true(seed):
+    counters = play_convoys(seed)
+    assert counters.convoy_members > counters.convoys > 10
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", range(200))
+def test_convoys_with_fresh_seeds(sim_seed, number):
+    play_convoys(1000 * sim_seed + number)
+
+
+async def overtake_a_convoy(systems):
+    """A convoy's hop from a to b arrives after its members were rejected. Return the cents that b has then.
+
+    Only a was held when the hop was sent, and no member that could be committed has a call there.
+    """
+    system = await systems(Wallet, shards=8)
+    a, b, c = (system.get(Wallet, name) for name in "abc")
+    holds = system.region.services.provided(Holds)
+    late = []
+
+    def begin(hop, begin=holds.begin):
+        if late:
+            return begin(hop)
+        late.append(hop)
+        loop = asyncio.get_running_loop()
+        hop.future = loop.create_future()
+        hop.bucket = {}
+        hop.deadline = loop.time() + hop.deadline_s
+        hop.progress = "running"
+        loop.call_at(hop.deadline, hop.expire)
+        return hop.future
+
+    with patch.object(Departures, "suits", lambda self, *_: self.feature.may_be_used()):
+        await atomically(a.deposit(0), b.deposit(0), c.deposit(0))
+        with patch.object(holds, "begin", begin):
+            members = atomically(a.need(1), b.deposit(1)), atomically(b.deposit(1), c.need(1))
+            outcomes = await asyncio.gather(*members, return_exceptions=True)
+    assert [type(each) for each in outcomes] == [NotYet, NotYet]
+    await c.deposit(1)
+    [hop] = late
+    assert len(hop.args[0].members) == 2
+    copy = Call(NOWHERE, hop.pid, hop.handler, hop.args, hop.key, hop.deadline_s)
+    copy.command_id = hop.command_id
+    await holds.begin(copy)
+    return await b.balance()
+
+
+@pytest.mark.verifies("P24")
+def test_a_late_convoy_cannot_commit_once_an_entity_without_a_promise_has_given_it_up():
+    systems = ActorSystems()
+    assert systems.run(overtake_a_convoy(systems)) == 0
+
+
+@pytest.mark.mutation
+def test_without_the_guard_of_such_an_entity_a_rejected_member_takes_effect(monkeypatch):
+    promises_of = convoy_participant._promises
+
+    def only_rows(*args):
+        return tuple(each for each in promises_of(*args) if each.body != GUARD)
+
+    monkeypatch.setattr(convoy_participant, "_promises", only_rows)
+    systems = ActorSystems()
+    assert systems.run(overtake_a_convoy(systems)) == 1
+
+
+def finds_damage(seed):
+    try:
+        play_convoys(seed)
+    except (AssertionError, CallError):
+        return True
+    return False
+
+
+@pytest.mark.mutation
+@pytest.mark.timeout(600)
+def test_if_a_held_entity_does_not_pass_its_doubt_on_a_violation_is_found():
+    resolve = convoy_participant.ConvoyParticipant._resolve_doubt
+
+    def aborted(*args):
+        with patch.object(convoy_participant, "in_doubt", again):
+            resolve(*args)
+
+    with patch.object(convoy_participant.ConvoyParticipant, "_resolve_doubt", aborted):
+        seed = next(filter(finds_damage, range(100)), None)
+    assert seed is not None
+    play_convoys(seed)
