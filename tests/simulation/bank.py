@@ -7,11 +7,11 @@ second, so the nodes keep disagreeing on the order of the accounts.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from itertools import count
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 from unittest.mock import patch
 
 import msgspec
@@ -32,10 +32,10 @@ from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.order import KnownLevels
 from actorkit.workflow.settings import WorkflowSettings
-from tests.simulation.accounts import Account, circulate, level_out
+from tests.simulation.accounts import Account, AccountModel, circulate, level_out
 from tests.simulation.notes import notes_left
 
-__all__ = ["IMPATIENT", "Bank", "BankLoad"]
+__all__ = ["IMPATIENT", "Bank", "BankLoad", "Leg", "Request"]
 
 IMPATIENT: Final = "impatient"
 """The client whose deadlines are so short that its calls may fail without any fault."""
@@ -101,7 +101,7 @@ _ROOMY: Final = SystemSettings(
 )
 
 
-class _Leg(NamedTuple):
+class Leg(NamedTuple):
     """One call of a request. ``more`` are the arguments after the tag."""
 
     id: str
@@ -109,9 +109,9 @@ class _Leg(NamedTuple):
     more: tuple[Any, ...] = ()
 
 
-class _Request(NamedTuple):
+class Request(NamedTuple):
     tag: str
-    legs: list[_Leg]
+    legs: list[Leg]
     key: str | None = None
     is_transaction: bool = True
 
@@ -119,9 +119,13 @@ class _Request(NamedTuple):
 class Bank:
     """One run of the workload. ``run`` it, then look at its attributes."""
 
+    classes: ClassVar[Mapping[str, Any]] = {"a": Account}
+    """The classes of the entities that clients call, by the first letter of their ids."""
+    model: ClassVar[AccountModel] = AccountModel()
+
     def __init__(self, trial: Trial[BankLoad], *, repeat: str = "") -> None:
         load = self.load = trial.settings
-        node = NodeSettings(entities=[Account, circulate.runs], shards=load.shards, system=load.system)
+        node = NodeSettings(entities=[*self.classes.values(), circulate.runs], shards=load.shards, system=load.system)
         self.world = World(trial.seed, node, nodes=load.nodes, plan=trial.plan, store=load.store, repeat=repeat)
         self.world.allow_errors(r"entity\.handler_failed .*injected")
         self.recorder = Recorder()
@@ -222,7 +226,7 @@ class Bank:
             for _ in range(self.load.rush):
                 tag, cents = f"rush-{len(asking)}", random.choice([-1, 1])
                 legs = [_move(self._fee_account, cents), _move(random.choice(self._ids), -cents)]
-                request = _Request(tag, random.sample(legs, 2), random.choice([tag, None]))
+                request = Request(tag, random.sample(legs, 2), random.choice([tag, None]))
                 asking.append(asyncio.ensure_future(self._ask(client, request)))
         await asyncio.gather(*asking)
 
@@ -231,7 +235,7 @@ class Bank:
             if not await self._goes_on(random.random()):
                 return
             ids = random.sample(self._ids, random.choice([2, 2, len(self._ids)]))
-            request = _Request(f"{clients[0].name}-{number}", [_Leg(id, "look") for id in ids])
+            request = Request(f"{clients[0].name}-{number}", [Leg(id, "look") for id in ids])
             with suppress(CallError):
                 await self._attempt(clients[0], request, self.load.audit_within_s)
 
@@ -297,7 +301,7 @@ class Bank:
         turn = int(self.world.loop.now_s / _FEE_ACCOUNT_FOR_S)
         return stream(self.world.seed, f"fee/{turn}").choice(self._ids)
 
-    def _drawn(self, tag: str, random: Random) -> _Request:
+    def _drawn(self, tag: str, random: Random) -> Request:
         kind, ids = random.random(), self._ids
         if kind < 0.2:
             legs = [self._drawn_leg(random.choice([self._fee_account, random.choice(ids)]), random)]
@@ -306,21 +310,21 @@ class Bank:
             chosen += [self._fee_account] * (random.random() < 0.5)
             chosen += random.choices(chosen, k=random.choice([0, 0, 0, 1, 2]))
             random.shuffle(chosen)
-            legs = [_Leg(id, "look") if kind < 0.28 else self._drawn_leg(id, random) for id in chosen]
+            legs = [Leg(id, "look") if kind < 0.28 else self._drawn_leg(id, random) for id in chosen]
         key = None
         if any(leg.name != "look" for leg in legs) and random.random() < 0.6:
             key = random.choice(self._keys[-5:]) if self._keys and random.random() < 0.05 else tag
             self._keys.append(key)
-        return _Request(tag, legs, key, is_transaction=kind >= 0.2)
+        return Request(tag, legs, key, is_transaction=kind >= 0.2)
 
-    def _drawn_leg(self, id: str, random: Random) -> _Leg:
+    def _drawn_leg(self, id: str, random: Random) -> Leg:
         name = random.choices(["move", "look", "touch", "tell", "close", "fail"], [78, 10, 3, 4, 3, 2])[0]
         if name == "move":
             then = random.choice(["", "", "", "", "check late", "tell", "remind"])
             return _move(id, random.randint(-30, 30), then, random.choice([id, *self._ids]))
-        return _Leg(id, name, (random.choice(self._ids),) if name == "tell" else ())
+        return Leg(id, name, (random.choice(self._ids),) if name == "tell" else ())
 
-    async def _ask(self, client: SimulatedClient, request: _Request, deadline_s: float | None = None) -> None:
+    async def _ask(self, client: SimulatedClient, request: Request, deadline_s: float | None = None) -> None:
         """Repeat a request for as long as that is safe, until its outcome is known or the client has had enough."""
         for attempt in range(_ATTEMPTS_MAX):
             try:
@@ -334,8 +338,8 @@ class Bank:
             else:
                 return
 
-    async def _attempt(self, client: SimulatedClient, request: _Request, deadline_s: float | None) -> None:
-        handlers = [getattr(client.get(Account, leg.id), leg.name) for leg in request.legs]
+    async def _attempt(self, client: SimulatedClient, request: Request, deadline_s: float | None) -> None:
+        handlers = [getattr(client.get(self.classes[leg.id[0]], leg.id), leg.name) for leg in request.legs]
         arguments = [(f"{request.tag}.{n}", *leg.more) for n, leg in enumerate(request.legs)]
         if request.is_transaction:
             calls = [handler(*given) for handler, given in zip(handlers, arguments, strict=True)]
@@ -377,8 +381,8 @@ class Bank:
         """A transaction and then a snapshot of all accounts succeed before long."""
         ends_s = self.world.loop.now_s + _SERVED_AFTER_S
         for request in (
-            _Request("last", [_move(id, 0) for id in self._ids], "last"),
-            _Request("last look", [_Leg(id, "look") for id in self._ids]),
+            Request("last", [_move(id, 0) for id in self._ids], "last"),
+            Request("last look", [Leg(id, "look") for id in self._ids]),
         ):
             while True:
                 try:
@@ -428,5 +432,5 @@ class Bank:
         return [each for each, runs in (await self.world.stored.count_runs()).items() if runs]
 
 
-def _move(id: str, cents: int, then: str = "", other: str = "") -> _Leg:
-    return _Leg(id, "move", (cents, then, other))
+def _move(id: str, cents: int, then: str = "", other: str = "") -> Leg:
+    return Leg(id, "move", (cents, then, other))

@@ -32,7 +32,7 @@ from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, stream, swa
 from actorkit.testing.simulation.disk import without_waiting
 from actorkit.testing.simulation.trial import Case, Finding, Result, Trial
 from actorkit.transactions.hops import HOLD_S
-from tests.simulation.accounts import Account, AccountModel, check_effects, check_shown
+from tests.simulation.accounts import check_effects, check_shown
 from tests.simulation.bank import IMPATIENT, Bank, BankLoad
 
 __all__ = ["BANK", "CALM", "BankSimulation", "flurry"]
@@ -84,6 +84,7 @@ class BankSimulation:
     """
 
     settings = BankLoad
+    workload = Bank
 
     def __init__(self, *, is_calm: bool = False) -> None:
         self._is_calm = is_calm
@@ -114,11 +115,12 @@ class BankSimulation:
 
     def ran(self, trial: Trial[BankLoad], *, watch: bool = False) -> tuple[Result, Bank]:
         """The result, and the run itself."""
-        bank = Bank(trial, repeat=self.repeat(trial.seed))
+        bank = self.workload(trial, repeat=self.repeat(trial.seed))
         if watch:
             bank.world.trace.watch = lambda at_s, line: print(f"{at_s:12.6f}  {line}")
         bank.run()
-        operations = [each for each in bank.recorder.history().operations if each.entities[0].startswith("account/")]
+        prefixes = tuple(f"{entity_type_of(cls).name}/" for cls in bank.classes.values())
+        operations = [each for each in bank.recorder.history().operations if each.entities[0].startswith(prefixes)]
         violations = [*_violations(bank, operations), *(_disturbances(bank, operations) if self._is_calm else ())]
         result = Result(
             findings=[
@@ -154,17 +156,20 @@ def _violations(bank: Bank, operations: list[Operation]) -> list[Violation]:
     # As in the capacity trials: calls that go back to the front of a queue may exceed its bound.
     limits = {"entities": 2 * system.sharding.entities_max, "calls that wait": 2 * system.persistence.calls_max + 1}
     is_restored = any(fault.kind == "store_goes_back" for fault in bank.world.plan.faults)
+    types = [entity_type_of(cls) for cls in bank.classes.values()]
     found = [
         *audit_journal(contents),
-        *check_snapshots(contents, [entity_type_of(Account)], may_go_back=is_restored),
+        *check_snapshots(contents, types, may_go_back=is_restored),
         *check_limits(bank.readings, limits),
         *bank.unfinished,
     ]
     # A restore loses answered requests, but each transaction only as a whole.
     if not is_restored:
         found += [
-            *check_serializable(contents, operations, {"account": AccountModel()}),
-            *check_acknowledged(contents, operations, complete=not bank.runs),
+            *check_serializable(contents, operations, {each.name: bank.model for each in types}),
+            *check_acknowledged(
+                contents, operations, refusals_decided_anew=bank.model.refusals_decided_anew, complete=not bank.runs
+            ),
             *check_effects(contents.streams, operations, bank.runs),
             *check_seen(bank.seen),
             *check_shown(contents.streams, bank.seen),
