@@ -206,6 +206,32 @@ async def retry_payment(model: Model, real: Deployment) -> None:
     assert await _paid(real, model.last_payment[0]) == model.pay(model.last_payment[0])
 
 
+@operation(payer=SHOPPERS, card=CARDS, weight=2)
+async def pay_in_a_crowd(model: Model, real: Deployment, payer: str, card: str) -> None:
+    """Purchases at one node form a convoy. Some are rejected at once, and the shopper cannot pay for all the others."""
+    await deposit.function(model, real, payer, 10)
+    node = real.node
+    before = node.system.counters.convoy_members
+    cents = model.shopper(payer).cents // 6 + 1
+    prices = [cents, cents, cents, cents, 1_000_000, cents, cents, cents]
+
+    async def purchase(number: int) -> tuple[int, int] | None:
+        calls = node.card(card).stamp(1), node.shopper(payer).withdraw(prices[number])
+        with suppress(Rejected):
+            return await atomically(*calls, idempotency_key=f"{model.request}-{number}")
+        return None
+
+    replies = await asyncio.gather(*map(purchase, range(len(prices))))
+    model.used_cards.add(card)
+    for number, reply in enumerate(sorted(filter(None, replies))):
+        model.withdraw(payer, cents)
+        assert reply == (model.stamp(card, 1, f"{model.request}-{number}"), model.shopper(payer).cents)
+    assert model.shopper(payer).cents < cents
+    assert await asyncio.gather(*map(purchase, range(len(prices)))) == replies
+    if model.partitions == 1:
+        assert node.system.counters.convoy_members > before
+
+
 async def _paid(real: Deployment, payment: Payment) -> tuple[int, int] | int | None:
     payer, payee, note = real.node.shopper(payment.payer), real.node.shopper(payment.payee), payment.note
     calls = [payee.deposit(payment.cents, note), payer.withdraw(payment.cents)]

@@ -28,6 +28,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.stamp("card-1", 3), op.back_up(), op.reward("card-1", "ann"), op.toggle_second_node(),
         op.reward("card-1", "bob"), op.restore(), op.reward("card-1", "ann"),
     ],
+    "a convoy's events and keys outlast a restore, a hand-off, retention and a copy": [
+        op.pay_in_a_crowd("ann", "card-1"), op.back_up(), op.toggle_second_node(), op.pay_in_a_crowd("bob", "card-1"),
+        op.restore(), op.pass_time(31), op.retention(), op.copy_journal(), op.pay_in_a_crowd("ann", "card-2"),
+    ],
     "a key filter loads, expires and overflows": [
         op.deposit("ann", 10), op.back_up(), op.deposit_often(), op.restore(), op.deposit_often(), op.pass_time(28),
         op.deposit("ann", 10), op.deposit_often(), op.deposit_often(), op.deposit_often(),
