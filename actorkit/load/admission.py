@@ -144,8 +144,39 @@ def _goes_first(applicant: Applicant) -> bool:
     return applicant.is_retry and not applicant.has_busy_entity
 
 
+class Overload:
+    """Tells whether a queue of transactions is overloaded. A ``patience_s`` is that of ``Applicant``."""
+
+    __slots__ = ("_given_up_s", "_until_s", "_within_s")
+
+    def __init__(self) -> None:
+        self._given_up_s = -inf
+        self._until_s = -inf
+        self._within_s = 0.0
+        """While the queue is overloaded, the longest patience with which a transaction is refused."""
+
+    def note_given_up(self, patience_s: float, waited_s: float, now_s: float) -> None:
+        if waited_s < _LONG_WAIT_SHARE * patience_s:
+            return
+        if now_s >= self._until_s:
+            self._within_s = 0.0
+        self._within_s = max(self._within_s, SIMILAR * patience_s)
+        self._given_up_s = now_s
+        self._until_s = now_s + CALM_S
+
+    def is_likely(self, waiting: int, now_s: float) -> bool:
+        return now_s < self._until_s and waiting >= _LONG_QUEUE
+
+    def refuses(self, patience_s: float, longest_wait_s: float, now_s: float) -> bool:
+        """Return whether to refuse a transaction that would wait while overload ``is_likely``. That prolongs it."""
+        if patience_s > self._within_s or longest_wait_s <= OVERLOADED_SHARE * patience_s:
+            return False
+        self._until_s = min(now_s + CALM_S, self._given_up_s + _REFUSING_MAX_S)
+        return True
+
+
 class _Queue:
-    __slots__ = ("_given_up_s", "_overloaded_until_s", "_overloaded_within_s", "new", "old", "waiting")
+    __slots__ = ("new", "old", "overload", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[Applicant, float]] = deque()
@@ -153,36 +184,19 @@ class _Queue:
         self.new: set[Applicant] = set()
         """The running attempts that were admitted since the last tick."""
         self.old: set[Applicant] = set()
-        self._given_up_s = -inf
-        self._overloaded_until_s = -inf
-        self._overloaded_within_s = 0.0
-        """While the queue is overloaded, the longest patience with which a transaction is refused."""
+        self.overload = Overload()
 
     def put_first(self, applicant: Applicant) -> None:
         """Let a transaction overtake those that wait, without hiding their wait from ``refuses``."""
         _, oldest_since_s = self.waiting[0]
         self.waiting.appendleft((applicant, oldest_since_s))
 
-    def note_given_up(self, applicant: Applicant, waited_s: float, now_s: float) -> None:
-        patience_s = applicant.patience_s()
-        if waited_s < _LONG_WAIT_SHARE * patience_s:
-            return
-        if now_s >= self._overloaded_until_s:
-            self._overloaded_within_s = 0.0
-        self._overloaded_within_s = max(self._overloaded_within_s, SIMILAR * patience_s)
-        self._given_up_s = now_s
-        self._overloaded_until_s = now_s + CALM_S
-
     def refuses(self, applicant: Applicant, now_s: float) -> bool:
-        """Return whether to refuse a transaction that would have to wait. Each refusal prolongs the overload."""
-        if now_s >= self._overloaded_until_s or len(self.waiting) < _LONG_QUEUE:
+        """Return whether to refuse a transaction that would have to wait."""
+        if not self.overload.is_likely(len(self.waiting), now_s):
             return False
-        patience_s = applicant.patience_s()
         _, oldest_since_s = self.waiting[0]
-        if patience_s > self._overloaded_within_s or now_s - oldest_since_s <= OVERLOADED_SHARE * patience_s:
-            return False
-        self._overloaded_until_s = min(now_s + CALM_S, self._given_up_s + _REFUSING_MAX_S)
-        return True
+        return self.overload.refuses(applicant.patience_s(), now_s - oldest_since_s, now_s)
 
 
 class Admission:
@@ -338,7 +352,7 @@ class Admission:
             now_s = self._loop.time()
             if applicant.gives_up(self._needed_s(applicant, now_s)):
                 self._overload_ends_s = now_s + CALM_S
-                queue.note_given_up(applicant, now_s - since_s, now_s)
+                queue.overload.note_given_up(applicant.patience_s(), now_s - since_s, now_s)
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)

@@ -62,6 +62,8 @@ _TRANSACTIONS: Final = {
     ),
     "unknown": ("transactions_unknown", "Transactions that ended with OutcomeUnknown, and so may be committed."),
     "retries": ("transaction_retries", "Attempts that were repeated, for example to put a busy entity last."),
+    "convoys": ("convoys", "Trips in which this node's transactions on the same busy entities have shared a commit."),
+    "convoy_members": ("convoy_members", "Transactions on those trips. One that takes several trips counts for each."),
     "doubts": (
         "transaction_doubts",
         "Times that a held entity got no sure answer, and fenced its shard to learn the transaction's result.",

@@ -11,6 +11,8 @@
 - ``reader``: the protocol at an entity that is only read. ``hop_handlers``: chooses between the two.
 - ``hops``: the call that carries a transaction from one entity to the next, and its reply.
 - ``order``: the order of the entities, in which the busiest comes last. ``holds``: a node's held entities.
+- ``convoy``: transactions on the same busy entities that share one trip, and their fates. ``convoy_participant``: a
+  convoy at one entity. ``departures``: sends convoys. ``lanes``: groups them. ``convoy_feature``: permits them.
 - ``promises``: the appends of held entities, and their completion after a crash.
 - ``records``: the stored description of a transaction, for the code that reads the journal.
 - ``shares``: looks up one entity's part of a stored transaction. ``verifying``: checks a whole journal.

@@ -82,7 +82,7 @@ class ConvoyParticipant(Participant):
             self.waits_for_keys = True
             return
         self._repeated = {number for number, is_new in zip(self._calls, are_new, strict=True) if not is_new}
-        level = self._holds.visit(entity, call)
+        level = self._holds.visit(entity, call, len(convoy.numbers[0]))
         if level != max(convoy.stops[0].level, 0):
             self._levels[entity.stream] = level
         self._run_when_ready()
@@ -149,7 +149,7 @@ class ConvoyParticipant(Participant):
         else:
             hop = context.run(work.run, is_held=is_held)
         size_bytes = _size_bytes(hop)
-        if work.has_failed or work.failure is not None or size_bytes > MEMBER_MAX_BYTES or _is_unusual(work):
+        if work.is_unusable or size_bytes > MEMBER_MAX_BYTES or _is_unusual(work):
             result = replace(member, left="alone")
         elif size_bytes - _size_bytes(member.hop) > room_bytes:
             result = replace(member, left="deferred")

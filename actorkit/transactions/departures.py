@@ -19,8 +19,10 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias
 
+from actorkit._util.deadlines import LATE_MAX_S
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.load.admission import Overload
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, Member
@@ -52,10 +54,10 @@ Confirm: TypeAlias = Callable[[str, float], "asyncio.Future[Verdict]"]
 
 
 class Rider(Protocol):
-    """A transaction that has its turn for a convoy. Each of the last four methods ends that turn."""
+    """A transaction that has its turn for a convoy. Each of the last five methods ends that turn."""
 
     call: Call[Any]
-    requests: Mapping[str, Sequence[Request]]
+    requests: dict[str, list[Request]]
     size_bytes: int
     hold_s: float
     context: Context
@@ -69,6 +71,14 @@ class Rider(Protocol):
     def as_member(self, places: Mapping[str, int], *, expects_rejection: bool) -> Member: ...
 
     def stream_of(self, index: int) -> str: ...
+
+    def patience_s(self) -> float:
+        """See ``Applicant``."""
+        ...
+
+    def turn_away(self, waiting: int) -> None:
+        """Fail with ``Overloaded``."""
+        ...
 
     def run_alone(self) -> None: ...
 
@@ -134,6 +144,7 @@ class Departures:
         self._due: dict[Lane[Rider], None] = {}
         self._probes: dict[str, asyncio.Future[Any]] = {}
         """The unanswered query to each stalled entity."""
+        self._overload = Overload()
         self._trip_s = 0.0
         """The time that a trip takes until its verdict. It rises at once, and falls slowly."""
 
@@ -182,14 +193,16 @@ class Departures:
             if not self._is_reachable(pid_of(stream)):
                 self._probe(stream)
         ready: list[Rider] = []
+        now_s = self._loop.time()
         for rider in lane.waiting:
-            leave = self._way_out(rider)
+            leave = self._way_out(rider, now_s)
             if leave is None:
                 ready.append(rider)
             else:
                 # Not at once, because its turn goes to another rider, which changes the lanes.
                 self._loop.call_soon(leave)
-        riders, lane.waiting = _first_trip(ready)
+        riders, rest = _first_trip(ready)
+        lane.waiting = self._refuse_some(rest, now_s)
         lane.expected = 0
         if riders:
             lane.trips += 1
@@ -198,19 +211,32 @@ class Departures:
             # To remove it, if it is still idle then.
             self._loop.call_later(AGE_MAX_S, self._schedule, lane)
 
-    def _way_out(self, rider: Rider) -> Callable[[], None] | None:
+    def _way_out(self, rider: Rider, now_s: float) -> Callable[[], None] | None:
         """Return the function that ends a rider's turn, or ``None`` if the rider may depart."""
         call = rider.call
-        now_s = self._loop.time()
-        if call.has_ended or call.deadline - now_s < min(self._trip_s, now_s - call.begun_s):
+        if call.has_ended or call.deadline - now_s < min(2 * self._trip_s + LATE_MAX_S, now_s - call.begun_s):
             # If its deadline passed during the trip, its outcome would be unknown.
+            self._overload.note_given_up(call.deadline - call.begun_s, now_s - call.begun_s, now_s)
             error = Unavailable(call.pid.id, "it has waited for a convoy until its deadline")
             return partial(rider.trip_aborted, Verdict(error=error))
         if not self.feature.is_on or rider.trips + rider.stalls >= _SETBACKS_MAX:
             return rider.run_alone
-        if self._probes and (stalled := self._probes.keys() & rider.requests.keys()):
-            return partial(rider.wait_for, min(stalled), self._probes[min(stalled)])
+        for stream in rider.requests:
+            if stream in self._probes:
+                return partial(rider.wait_for, stream, self._probes[stream])
         return None
+
+    def _refuse_some(self, left_behind: list[Rider], now_s: float) -> list[Rider]:
+        """Refuse the new riders in an overloaded lane, as ``Admission`` does in its queues. Return the others."""
+        if not self._overload.is_likely(len(left_behind), now_s):
+            return left_behind
+        staying: list[Rider] = []
+        for rider in left_behind:
+            if self._overload.refuses(rider.patience_s(), now_s - left_behind[0].call.begun_s, now_s):
+                self._loop.call_soon(rider.turn_away, len(left_behind))
+            else:
+                staying.append(rider)
+        return staying
 
     def _send(self, lane: Lane[Rider], riders: list[Rider]) -> None:
         now_s = self._loop.time()
@@ -283,7 +309,7 @@ class Departures:
         assert error is None or isinstance(error, CallError)
         contexts = self._services.provided(Holds).contexts
         for rider in trip.riders:
-            del contexts[rider.call.command_id]
+            contexts.pop(rider.call.command_id, None)
             if not isinstance(error, OutcomeUnknown):
                 self.keys.pop(rider.call.key, None)
         while len(self.keys) > _REMEMBERED_MAX:

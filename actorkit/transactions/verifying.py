@@ -253,7 +253,8 @@ class _Check:
             return f"cannot be read: {error}"
         version = ANY
         for append, transaction in appends:
-            if problem := await self._problem_of_append(promise, append, transaction, version):
+            problem = await self._problem_of_append(promise, append, transaction, version)
+            if problem:
                 return problem
             if append.expected != ANY:
                 version = append.expected + len(append.events)

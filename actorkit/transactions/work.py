@@ -50,6 +50,7 @@ class Work:
         "decision",
         "draft",
         "failure",
+        "is_unusable",
         "version",
         "views",
     )
@@ -80,6 +81,8 @@ class Work:
         self.views: Sequence[tuple[str, Any]] = ()
         self.failure: CallError | None = None
         """Why the results cannot be stored or sent on. This aborts the transaction at once."""
+        self.is_unusable = False
+        """True if a call has failed, or ``failure`` is set."""
         self._failed: tuple[int, CallError] | None = None
         """The index and the error of a call that has failed. An earlier call's rejection may still take precedence."""
 
@@ -168,6 +171,7 @@ class Work:
                 "bytes. Split the work into several transactions"
             )
             self.failure = HandlerFailed(entity.stream, why)
+        self.is_unusable = self._failed is not None or self.failure is not None
         if self._has_run_unlogged():
             entity.unlogged_at = self.version
         shares = hop.shares

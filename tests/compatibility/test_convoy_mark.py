@@ -1,6 +1,7 @@
 """The journal feature ``convoys``, and the row that lets a new journal use it at once, beside real releases."""
 
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -48,7 +49,7 @@ async def test_a_wrapper_passes_on_whether_the_journal_is_new():
     store = MemoryJournal()
     assert await parts_of(store).convoys_by_default()
     assert await parts_of(FaultyJournal(store)).convoys_by_default()
-    store.is_upgraded = True
+    store.convoys_by_default = AsyncMock(return_value=False)
     assert not await parts_of(store).convoys_by_default()
     assert not await parts_of(FaultyJournal(store)).convoys_by_default()
 

@@ -13,20 +13,24 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, Unavailable, applies, command, query
 from actorkit._util.clock import SystemClock
+from actorkit.ids import NO_TRACE
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Append, Appended, Promise
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.kit import OWNER, take_shards
 from actorkit.testing.contract.promises import pending
+from actorkit.transactions.convoy import CONVOY_SIGNATURE, ConvoyHop, Member
 from actorkit.transactions.hop_handlers import HOPS
-from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Request, Stop, Verdict
-from actorkit.transactions.promises import all_promised, committed, encode_draft
+from actorkit.transactions.hops import HOP_SIGNATURE, Fate, Hop, Request, Stop, Verdict
+from actorkit.transactions.promises import all_promised, committed, convoy_body, encode_draft
 from actorkit.transactions.records import (
     CallRecord,
     Layout,
+    Predecessor,
     Share,
     TransactionRecord,
     decode_record,
@@ -118,7 +122,32 @@ def commits():
 
 
 def test_the_messages_and_the_record_have_the_recorded_bytes():
-    assert messages() == {name: recorded(name) for name in messages()}, __doc__
+    expected = {name: msgspec.msgpack.decode(recorded(name)) for name in messages()}
+    # The recorded messages are those of release 0.8.0. Since then, each has gained something at an end.
+    expected["hop"][0][0].append(0)
+    expected["verdict"].append([])
+    expected["handlers"] += ["<convoy>", "<stored>"]
+    assert messages() == {name: msgspec.msgpack.encode(each) for name, each in expected.items()}, __doc__
+
+
+def test_a_convoy_and_its_records_have_these_fields():
+    member = Member("tx:1", "key", 2, NO_TRACE, HOP, expects_rejection=True, kept=3, left="alone")
+    convoy = ConvoyHop((), members=(member,), numbers=((4,),), crossings=5, patience_s=6.0, state_actors=("safe/a",))
+    sent = msgspec.msgpack.decode(CONVOY_SIGNATURE.encode((convoy,)))
+    trace, hop = msgspec.msgpack.decode(msgspec.msgpack.encode((NO_TRACE, HOP)))
+    assert sent[len(hop) :] == [[["tx:1", "key", 2, trace, hop, True, 3, "alone"]], [[4]], 5, 6.0, ["safe/a"]]
+    assert CONVOY_SIGNATURE.decode(CONVOY_SIGNATURE.encode((convoy,))) == (convoy,)
+
+    record = replace(RECORD, layout=Layout.LISTING, follows=(Predecessor("tx:0", SHARE),))
+    stored = [*msgspec.msgpack.decode(recorded("record")), 1, [["tx:0", ["safe/a", 1, 2]]]]
+    assert msgspec.msgpack.decode(encode_record(record)) == stored
+    verdict = Verdict(fates=(Fate("stored", 7, record),))
+    assert msgspec.msgpack.decode(CONVOY_SIGNATURE.reply.encode(verdict))[-1] == [["stored", 7, stored]]
+
+    draft = encode_draft(Append(8, 9, "safe/a", 10, (), 11, b""))
+    body = [msgspec.msgpack.decode(draft), encode_record(record), 12]
+    assert msgspec.msgpack.decode(convoy_body([(draft, record)], 12)) == body
+    assert msgspec.msgpack.decode(convoy_body([(draft, record)] * 2, 12)) == [[8, 9, "safe/a", 10], [body, body]]
 
 
 def test_the_recorded_messages_and_record_are_read():
@@ -231,7 +260,7 @@ async def _record():
         await transfer(system)
         with pytest.raises(TooMuch):
             await rejected_transfer(system)
-    pinned = messages() | dict(zip(("transfer", "rejected"), found, strict=True))
+    pinned = {name: recorded(name) for name in messages()} | dict(zip(("transfer", "rejected"), found, strict=True))
     RECORDED.write_text(json.dumps({name: each.hex() for name, each in pinned.items()}, indent=1) + "\n")
 
 

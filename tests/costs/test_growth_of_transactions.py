@@ -89,3 +89,34 @@ def test_a_checked_read_costs_the_same_with_ten_times_the_state():
     large_calls, large_bytes = calls_of_a_read(600)
     assert 0 < large_calls.total() <= 1.1 * small_calls.total()
     assert 0 < large_bytes <= 1.1 * small_bytes
+
+
+def cost_of_a_member(members):
+    """Return the Python calls and the stored bytes of each order in convoys of this size."""
+
+    async def measure(systems):
+        journal = MemoryJournal()
+        system = await systems(Wallet, journal=journal)
+        nights = [system.get(Wallet, f"night-{number}") for number in range(6)]
+
+        def stays():
+            return [atomically(*(each.deposit(1) for each in nights[n % 4 : n % 4 + 3])) for n in range(members)]
+
+        await asyncio.gather(*stays())
+        before = (await stored_bytes(journal)).total()
+        convoys = system.region.services.counters.convoys
+        with counted_calls() as calls:
+            await asyncio.gather(*stays())
+        assert system.region.services.counters.convoys == convoys + 1
+        return calls.total() / members, ((await stored_bytes(journal)).total() - before) / members
+
+    systems = ActorSystems()
+    with no_time_to_watch():
+        return systems.run(measure(systems))
+
+
+def test_a_member_costs_no_more_in_a_convoy_of_ten_times_the_size():
+    small_calls, small_bytes = cost_of_a_member(12)
+    large_calls, large_bytes = cost_of_a_member(120)
+    assert 0 < large_calls <= small_calls
+    assert 0 < large_bytes <= 1.1 * small_bytes

@@ -40,9 +40,7 @@ from tests.replication.kit import cli
 from tests.support.tiers import slow
 from tests.transactions.consumer import Consumer, identity, stored
 from tests.transactions.ledger import Pocket, Scribe, WatchedJournal, interleave, stream
-from tests.transactions.test_merging import reads_of_plain_merge
-from tests.transactions.test_projections import EVENTS, caught_up, stop_at
-from tests.transactions.test_verify import faults_of, ignored
+from tests.transactions.reading import EVENTS, caught_up, faults_of, ignored, reads_of_plain_merge, stop_at
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 

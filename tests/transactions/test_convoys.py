@@ -33,37 +33,19 @@ from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.testing.checkers import audit_journal, read_contents
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
 from actorkit.transactions.records import record_in
-from tests.retention.kit import faults_of
 from tests.sharding.slow_world import COMMAND_S, Quote, run
 from tests.support.waiting import until
 from tests.transactions.bank import NotYet, TooLittle, Wallet
 from tests.transactions.consumer import stored
+from tests.transactions.reading import faults_of
+from tests.transactions.slow_journal import COMMIT_S, SlowJournal
 
-COMMIT_S = 0.005
 request = ContextVar("request", default="")
-
-
-class SlowJournal(MemoryJournal):
-    """A commit takes time. The entities in ``stalled`` cannot be activated until their event is set."""
-
-    def __init__(self):
-        super().__init__()
-        self.commit_s = COMMIT_S
-        self.stalled = {}
-
-    async def append(self, batch):
-        await asyncio.sleep(self.commit_s)
-        return await super().append(batch)
-
-    async def read_starts(self, streams, **options):
-        for stream in streams:
-            if stream in self.stalled:
-                await self.stalled[stream].wait()
-        return await super().read_starts(streams, **options)
 
 
 class Shop:
@@ -101,6 +83,7 @@ class Shop:
         assert await atomically(self.type.balance(), self.hall.balance()) == balances
         assert await pending(self.journal) == []
         assert await faults_of(self.journal) == []
+        assert audit_journal(await read_contents(self.journal)) == []
 
 
 async def result_of(call):
@@ -512,12 +495,12 @@ async def test_a_commit_that_leaves_no_record_may_be_in_doubt(actor_system, faul
         return None
 
     shop.journal.on_append = hit_once
-    for wallet in (shop.system.get(Wallet, "z"),):
+    wallet = shop.system.get(Wallet, "z")
+    for _ in range(2):
+        # This makes it the busiest entity, and so the last.
         await asyncio.gather(*(wallet.deposit(0) for _ in range(500)))
         await atomically(shop.type.balance(), wallet.balance())
-        await asyncio.gather(*(wallet.deposit(0) for _ in range(500)))
-        await atomically(shop.type.balance(), wallet.balance())
-        [rejected] = await shop.amid_orders(atomically(shop.type.balance(), shop.hall.balance(), wallet.withdraw(1)))
+    [rejected] = await shop.amid_orders(atomically(shop.type.balance(), shop.hall.balance(), wallet.withdraw(1)))
     assert type(rejected) is TooLittle
     assert shop.journal.on_append is None
     await shop.check(960, 960)
@@ -598,17 +581,16 @@ def test_slow_handlers_neither_block_the_loop_nor_run_again_and_again(slow):
     run(story)
 
 
-# ---------------------------------------------------------------------------------------------------- the journal's mark
+# --------------------------------------------------------------------------------------------------- the journal's mark
 
 
-def upgraded():
-    journal = SlowJournal()
-    journal.is_upgraded = True
-    return journal
+class Upgraded(SlowJournal):
+    async def convoys_by_default(self):
+        return False
 
 
 async def test_an_upgraded_journal_keeps_its_rollback_and_says_once_that_convoys_would_help(actor_system):
-    shop = await open_shop(actor_system, inner=upgraded())
+    shop = await open_shop(actor_system, inner=Upgraded())
     with capture_logs() as logs:
         await shop.sell(1, 5)
         assert logs == []
@@ -627,7 +609,7 @@ async def test_an_upgraded_journal_keeps_its_rollback_and_says_once_that_convoys
     assert shop.counters.convoys
 
 
-@pytest.mark.parametrize(("journal", "convoys"), [(upgraded, True), (SlowJournal, False)])
+@pytest.mark.parametrize(("journal", "convoys"), [(Upgraded, True), (SlowJournal, False)])
 async def test_the_setting_decides_in_any_journal(actor_system, journal, convoys):
     shop = await open_shop(actor_system, inner=journal(), convoys=convoys)
     with capture_logs() as logs:

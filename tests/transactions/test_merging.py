@@ -6,13 +6,12 @@ from itertools import groupby
 import pytest
 
 from actorkit.errors import JournalUnavailable
-from actorkit.projection.logs.causal import CausalReader
-from actorkit.projection.logs.cursors import Cursor
 from actorkit.transactions.records import Layout
 from actorkit.transactions.shares import transaction_id
 from tests.support.tiers import slow
 from tests.transactions.consumer import Consumer, identity, stored
 from tests.transactions.ledger import WatchedJournal, interleave, scribe_of, stream
+from tests.transactions.reading import reads_of_plain_merge
 
 pytestmark = pytest.mark.thorough
 
@@ -64,14 +63,6 @@ async def overlapping_transfers(count):
             await scribe.fulfil(f"p{(n - 20) % 50}", f"q{(n - 20) % 50}")
     await scribe.fulfil()
     return scribe
-
-
-async def reads_of_plain_merge(store, records_max):
-    store.reads, reader = 0, CausalReader(store, dict.fromkeys(range(store.shards), Cursor(0)), records_max)
-    while await reader.next():
-        pass
-    reads, store.reads = store.reads, 0
-    return reads
 
 
 async def test_catching_up_needs_no_read_for_a_transaction():

@@ -11,9 +11,12 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.testing.systems import ALONE
-from actorkit.transactions.order import KnownLevels, Loads
+from actorkit.transactions.holds import Holds
+from actorkit.transactions.hops import stops_of
+from actorkit.transactions.order import KnownLevels, Loads, busy_by_node
 from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
+from tests.transactions.slow_journal import SlowJournal
 
 pytestmark = pytest.mark.thorough
 
@@ -113,3 +116,44 @@ async def test_a_burst_waits_its_turn_without_holding_entities(actor_system):
     results = await burst
     assert results[:656] == [(-1, 1)] * 656
     assert {type(each) for each in results[656:]} == {Overloaded}
+
+
+def test_an_entity_with_a_queue_keeps_its_later_place_while_it_is_used():
+    loads = Loads()
+    assert loads.visit("hall", version=0, waiting=8, now_s=0, holds=True) == 1
+
+    def second(at_s, visits):
+        return {loads.visit("hall", version=0, waiting=0, now_s=at_s) for _ in range(visits)}
+
+    levels = [second(at_s, visits) for at_s, visits in enumerate((10, 10, 10, 10, 2, 2))]
+    assert levels == [{1}, {1}, {1}, {1}, {1}, {0}]
+
+
+@pytest.mark.pure
+async def test_a_ticket_type_does_not_overtake_its_hall(actor_system, monkeypatch):
+    settings = replace(ALONE, persistence=PersistenceSettings(convoys=False))
+    system = await actor_system(Wallet, journal=SlowJournal(), settings=settings)
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
+    random = Random(1)
+
+    async def caller():
+        while loop.time() < began_s + 6:
+            await atomically(system.get(Wallet, f"type {random.randrange(2)}").deposit(1), hall.deposit(1))
+
+    hall = system.get(Wallet, "hall")
+    callers = asyncio.gather(*(caller() for _ in range(32)))
+    await until(lambda: loop.time() > began_s + 2)
+    held = set()
+    add = Holds.add
+    monkeypatch.setattr(Holds, "add", lambda holds, entity, rank: (held.add(entity.pid.id), add(holds, entity, rank)))
+    await callers
+    assert held == {"type 0", "type 1"}
+
+
+def test_equally_busy_entities_are_grouped_by_node():
+    ranks = [(0, "z"), (1, "a"), (1, "b"), (1, "c"), (2, "d")]
+    nodes = {"a": 0x10, "b": 0x9, "c": 0x10, "d": 0x9}
+    stops = stops_of(busy_by_node(ranks, nodes), dict.fromkeys("abcdz", ()), nodes)
+    assert "".join(stop.stream for stop in stops) == "zbacd"
+    assert [stop.rank for stop in stops] == sorted(stop.rank for stop in stops)

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from actorkit import Run, atomically, workflow
+from actorkit import Run, SystemSettings, atomically, workflow
 from actorkit.errors import CallError, Overloaded
 from actorkit.persistence.calls import Call
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.transactions.hops import HOLD_S
 from tests.sharding.slow_world import Diary, Outcome, Quote, names, offer, on, run
 
@@ -149,6 +150,10 @@ def test_hasty_transactions_that_give_up_make_no_others_fail(monkeypatch):
     assert set(names(burst)) == {"answered"}
 
 
+ONE_BY_ONE = SystemSettings(persistence=PersistenceSettings(convoys=False))
+"""In convoys, ``contend`` would overload nothing."""
+
+
 async def contend(system, number):
     await atomically(system.get(Quote, "left").price_quickly(), system.get(Quote, "right").price_quickly())
 
@@ -161,9 +166,28 @@ def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkey
         unrelated = await offer(world, node, booking("unrelated"), rate=0.4 * CAPACITY, seconds=12)
         return await contended, unrelated
 
-    contended, unrelated = run(story)
+    contended, unrelated = run(story, settings=ONE_BY_ONE)
     assert set(names(each for each in contended if each.due_s >= 6)) == {"answered", "Overloaded"}
     assert set(names(unrelated)) == {"answered"}
+
+
+def test_overloaded_convoys_refuse_early_and_keep_their_rate(monkeypatch):
+    async def contend_slowly(system, number):
+        await atomically(system.get(Quote, "left").price(), system.get(Quote, "right").price_quickly())
+
+    async def story(world):
+        (node,) = world.nodes
+        commit_slowly(node.system, monkeypatch)
+        during = await offer(world, node, contend_slowly, rate=100, seconds=14)
+        return during, await offer(world, node, contend_slowly, rate=20, seconds=2)
+
+    during, after = run(story)
+    late = [each for each in during if each.due_s >= 9]
+    assert set(names(late)) == {"answered", "Overloaded"}
+    assert names(late)["answered"] / 5 > 30, "one by one, they reach 23 a second"
+    assert max(each.took_s for each in late) < 2
+    assert names(during)["OutcomeUnknown"] == 0
+    assert set(names(after)) == {"answered"}
 
 
 def test_each_refused_transaction_is_counted(monkeypatch):
@@ -171,12 +195,12 @@ def test_each_refused_transaction_is_counted(monkeypatch):
         (node,) = world.nodes
         commit_slowly(node.system, monkeypatch)
         quick = asyncio.ensure_future(offer(world, node, quick_call, rate=100, seconds=8))
-        outcomes = await offer(world, node, contend, rate=50, seconds=8)
+        outcomes = await offer(world, node, contend, rate=150, seconds=8)
         await quick
         region = node.system.region
         return names(outcomes), region.shedder.refused_calls, region.services.counters.transactions_aborted
 
-    outcomes, refused, aborted = run(story)
+    outcomes, refused, aborted = run(story, settings=ONE_BY_ONE)
     assert refused == outcomes["Overloaded"] > 0
     assert aborted == outcomes["Unavailable"]
 
@@ -213,7 +237,7 @@ def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_bu
         await offer(world, node, contend, rate=100, seconds=2)
         await asyncio.gather(quick, load)
 
-    run(story)
+    run(story, settings=ONE_BY_ONE)
     assert set(names(each for each in outcomes if each.due_s < 5)) == {"answered"}
     assert set(names(each for each in outcomes if each.due_s >= 48)) == {"answered"}
 

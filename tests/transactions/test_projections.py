@@ -12,7 +12,7 @@ from actorkit import ActorSystem, Rejected, atomically
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
-from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, ProjectionStopped, Table, key, on
+from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.running import ordered
 from actorkit.projection.tools.verifying import verify_table
@@ -25,12 +25,11 @@ from tests.replication.kit import cli as command_line
 from tests.support.waiting import until
 from tests.transactions.bank import Wallet
 from tests.transactions.ledger import Booked, Ledger, Pocket, run_sql, scribe_of, stream, transfer
+from tests.transactions.reading import EVENTS, SMALL, caught_up, stop_at
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
-SMALL = ProjectionSettings(events_max=3, poll_s=0.005)
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
-EVENTS = "SELECT pocket, version, cents FROM ledger ORDER BY n"
 
 
 @pytest.fixture
@@ -43,13 +42,6 @@ async def scribe(journal):
     scribe = await scribe_of(journal_from_url(journal), shards=1)
     yield scribe
     await scribe.store.close()
-
-
-async def caught_up(journal, url, ledger=None, settings=SMALL):
-    ledger = ledger or Ledger()
-    async with Projections(journal, url, [ledger], settings=settings) as tables:
-        await tables.caught_up(ledger)
-        return await ask(tables, EVENTS)
 
 
 async def total_of(tables):
@@ -153,15 +145,6 @@ async def overlap(scribe):
     await scribe.fulfil()
     first, second = [("a", 1, -1), ("a", 2, -2), ("z", 1, 3)], [("b", 1, -4), ("b", 2, -13), ("c", 1, 7), ("z", 2, 10)]
     return first, second, [("z", 3, 99)]
-
-
-async def stop_at(cents, journal, url, settings=SMALL):
-    ledger = Ledger()
-    ledger.fails_at = cents
-    async with Projections(journal, url, [ledger], settings=settings) as tables:
-        with pytest.raises(ProjectionStopped, match="a dead letter"):
-            await tables.caught_up(ledger)
-        return await ask(tables, EVENTS), ledger
 
 
 @pytest.mark.heavy_cases("sqlite")

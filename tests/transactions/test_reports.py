@@ -79,9 +79,11 @@ async def test_concurrent_transactions_that_read_and_then_write_one_entity_all_c
     assert sorted(replies) == [(n, n + 1, n + 1) for n in range(10, 60)]
 
 
+@pytest.mark.parametrize("has_convoys", [False, True])
 @pytest.mark.parametrize("error", [TooLittle, HandlerFailed])
-async def test_a_failed_transaction_does_not_break_those_behind_it(actor_system, error):
+async def test_a_failed_transaction_does_not_break_those_behind_it(actor_system, monkeypatch, error, has_convoys):
     """https://github.com/dotnet/orleans/issues/7757 and https://github.com/dotnet/orleans/issues/9825"""
+    monkeypatch.setattr(MemoryJournal, "capabilities", replace(MemoryJournal().capabilities, joins_appends=has_convoys))
     _, _, (a, b, c) = await bank(actor_system)
     first, failed, third, fourth = await asyncio.gather(
         atomically(a.withdraw(1), c.deposit(1)),
@@ -91,7 +93,12 @@ async def test_a_failed_transaction_does_not_break_those_behind_it(actor_system,
         return_exceptions=True,
     )
     assert type(failed) is error
-    assert (first, third, fourth) == ((9, 11), (8, 12), (7, 11))
+    assert first == (9, 11)
+    if has_convoys:
+        # The third waits for its convoy. Concurrent transactions have no promised order.
+        assert (fourth, third) == ((8, 11), (7, 12))
+    else:
+        assert (third, fourth) == ((8, 12), (7, 11))
 
 
 async def test_nobody_reads_a_state_that_is_rolled_back(actor_system):

@@ -1,12 +1,13 @@
 """Readers do not wait for each other, a writer is not starved, and an exclusive query is named. On virtual time."""
 
 import asyncio
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from msgspec.structs import replace
 
 from actorkit import atomically
+from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.store import StoreConnection
 from tests.transactions.bank import Wallet
@@ -93,7 +94,15 @@ def test_snapshots_share_an_entity_while_they_wait_for_a_later_one():
     timed(work)
 
 
-def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy():
+def test_a_convoy_holds_a_price_list_once_for_all_its_payments():
+    _, plain_s, _ = timed(lambda system: all_pay(system, ""))
+    _, reading_s, warnings = timed(lambda system: all_pay(system, "prices", with_transact=False))
+    assert reading_s < 2 * plain_s
+    assert warnings == []
+
+
+def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy(monkeypatch):
+    monkeypatch.setattr(MemoryJournal, "convoys_by_default", AsyncMock(return_value=False))
     _, _, [warning] = timed(lambda system: all_pay(system, "prices", with_transact=False, rounds=4))
     assert "transactions.Wallet/prices" in warning
     assert "system.transact" in warning

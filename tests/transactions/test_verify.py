@@ -12,22 +12,14 @@ from actorkit.journal.tools.survey import survey
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections
 from actorkit.transactions import verifying
-from actorkit.transactions.verifying import verify_journal
 from tests.projection.boxes import ask
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock
 from tests.support.tiers import slow
 from tests.transactions.ledger import Ledger, Pocket, WatchedJournal, interleave, run_sql, scribe_of, transfer
+from tests.transactions.reading import faults_of, ignored
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
-
-
-def ignored(*_):
-    """Progress that nobody looks at."""
-
-
-async def faults_of(store):
-    return (await verify_journal(store, ignored)).survey.faults
 
 
 @pytest.fixture(params=["sqlite", slow("postgresql")])

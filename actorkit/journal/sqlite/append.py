@@ -117,7 +117,7 @@ class SqliteAppender:
                 f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
                 "journal verify`."
             )
-            results = [corrupt] * len(joined)
+            results = list[AppendResult]([corrupt] * len(joined))
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
         db.execute("RELEASE alone")
         return results
