@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from actorkit._util.slices import SLICE_S
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import NO_TRACE
-from actorkit.journal.records import GUARD, Append, Feature, Promise
+from actorkit.journal.records import GUARD, Append, Feature, NewEvent, Promise
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.handling.output_gate import Answer
@@ -101,7 +101,8 @@ class ConvoyParticipant(Participant):
         services = entity.services
         self._call.progress = "running"
         self._epoch = entity.shard.epoch
-        version = entity.sequence
+        events: list[NewEvent] = []
+        entity.held_change = Change(entity.sequence, events, None)
         # One time for all, so that the appends may be stored in any order.
         time_us = max(services.clock.wall_us(), entity.time_us)
         until_s = services.loop.time() + SLICE_S
@@ -116,8 +117,8 @@ class ConvoyParticipant(Participant):
             else:
                 members[number] = self._run_member(number, member, time_us, TRIP_MAX_BYTES - size_bytes)
                 size_bytes += _size_bytes(members[number].hop) - _size_bytes(member.hop)
-        events = [event for number in self._kept for event in self._works[number].decision.events]
-        entity.held_change = Change(version, events, None)
+        for number in self._kept:
+            events += self._works[number].decision.events
         state_actors = convoy.state_actors
         if entity.entity_type.keeps_state:
             state_actors += (entity.stream,)
@@ -227,10 +228,11 @@ class ConvoyParticipant(Participant):
     def _undo(self, fates: Sequence[Fate]) -> None:
         """Undo the kept members that do not take effect. Without fates, none does."""
         kept = self._kept
+        undone: list[Work] = []
         while kept and not (fates and fates[kept[-1]].what == "stored" and fates[kept[-1]].rejected is None):
-            work = self._works[kept.pop()]
-            if not self._entity.is_damaged and not work.roll_back():
-                self._entity.is_damaged = True
+            undone.insert(0, self._works[kept.pop()])
+        if undone and not self._entity.is_damaged and not undone[0].roll_back(undone[1:]):
+            self._entity.is_damaged = True
 
     def _version(self) -> int:
         """Return the entity's version after the members that take effect. A damaged entity does not know it."""

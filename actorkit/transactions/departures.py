@@ -4,6 +4,7 @@ A transaction *rides* if two of its entities are busy, and this node's other tra
 gets its turn from ``Admission``, which bounds the riders. It then waits in a lane (``lanes.py``). The lane's next
 convoy gathers during its present trip, as in group commit.
 
+A rider's entities that are not busy are activated before it enters its lane, so that no trip waits for a recovery.
 An entity is *stalled* if it has sent a trip back, cannot be reached, or is on a trip that is overdue. Its riders then
 give up their turns and wait for an empty query to that entity, so that they hold up nobody else.
 """
@@ -65,6 +66,8 @@ class Rider(Protocol):
     """The number of trips that have decided other members, but not this one."""
     stalls: int
     """How often an entity that it needs was stalled."""
+    was_sent_back: bool
+    """True if its last trip was sent back because of another member."""
     expects_rejection: bool | None
     """What its last trip has shown, if any."""
 
@@ -163,6 +166,23 @@ class Departures:
         return self._loop.time() < lane.shared_until_s
 
     def board(self, rider: Rider) -> None:
+        """Let a rider wait for a convoy, once its entities are active. An idle one may have to be recovered."""
+        idle = [stream for stream in rider.requests if not self._levels.of(stream)]
+        if not idle:
+            self._enter_lane(rider)
+            return
+        rider.call.waited_for = lambda _: f"It has waited for {' or '.join(idle)}"
+        answers = [self._begin(stored_query(stream, _PROBE_S)) for stream in idle]
+        asyncio.gather(*answers).add_done_callback(partial(self._activated, rider))
+
+    def _activated(self, rider: Rider, answers: asyncio.Future[Any]) -> None:
+        rider.call.waited_for = None
+        if answers.exception() is None:
+            self._enter_lane(rider)
+        else:
+            rider.run_alone()
+
+    def _enter_lane(self, rider: Rider) -> None:
         self._schedule(self._lanes.add(rider, self._loop.time()))
 
     def _schedule(self, lane: Lane[Rider]) -> None:
@@ -253,6 +273,7 @@ class Departures:
         for number, rider in enumerate(riders):
             for stream in rider.requests:
                 numbers[stream].append(number)
+            rider.was_sent_back = False
             expects_rejection = rider.expects_rejection
             if expects_rejection is None:
                 expects_rejection = not self._rejecting.isdisjoint(rider.requests)
@@ -329,7 +350,7 @@ class Departures:
         else:
             again = self._give_error(trip, verdict)
         for rider in again:
-            self.board(rider)
+            self._enter_lane(rider)
         if not trip.unconfirmed:
             self._end(trip)
 
@@ -377,6 +398,7 @@ class Departures:
                 continue
             rider.call.queue_again()
             if culprit is not None and culprit not in rider.requests:
+                rider.was_sent_back = True
                 again.append(rider)
             elif verdict.try_again:
                 rider.trip_aborted(verdict)
@@ -424,7 +446,7 @@ class Departures:
         self._schedule(lane)
 
 
-def _first_trip(waiting: Iterable[Rider]) -> tuple[list[Rider], list[Rider]]:
+def _first_trip(waiting: Sequence[Rider]) -> tuple[list[Rider], list[Rider]]:
     """Split a lane's riders into the members of its next trip and the rest. The oldest come first."""
     riders: list[Rider] = []
     rest: list[Rider] = []
@@ -432,7 +454,12 @@ def _first_trip(waiting: Iterable[Rider]) -> tuple[list[Rider], list[Rider]]:
     members_max = _MEMBERS_MAX
     calls = 0
     size_bytes = 0
+    # A newcomer might have their next trip sent back too.
+    takes_newcomers = not any(rider.was_sent_back for rider in waiting)
     for rider in sorted(waiting, key=attrgetter("call.begun_s")):
+        if not takes_newcomers and not rider.was_sent_back:
+            rest.append(rider)
+            continue
         # A rider's work is wasted if the trip is too long for it, so it takes ever shorter ones.
         members_max = min(members_max, _MEMBERS_MAX >> max(rider.trips - 1, 0))
         calls += len(rider.call.args)

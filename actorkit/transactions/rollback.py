@@ -45,6 +45,13 @@ class Rollback:
                 with suppress(Exception):
                     self._copy = pickle.dumps(entity.state, pickle.HIGHEST_PROTOCOL)
 
+    def include(self, later: Rollback) -> None:
+        """Have ``restore`` also undo the calls that have run next. It may search the whole state, but only once."""
+        if self.log is not None and later.log is not None:
+            self.log.extend(later.log)
+        else:
+            self.log = None
+
     def restore(self, *, has_failed: bool = False) -> bool:
         """Undo the events that were emitted since. Return False if the entity must be recovered from the journal.
 
@@ -55,8 +62,9 @@ class Rollback:
             return self._restore_state()
         if entity.sequence == self.version and not has_failed:
             return True
-        # In a convoy, a later member may have been undone by a copy. The log then refers to the discarded state.
-        if self.log is not None and self.log.state is entity.state and entity.undo(self.log, self.version):
+        if self.log is not None and entity.unlogged_at > self.version:
+            self.log.unknown(None, "was followed in its convoy by one that no undo log has recorded")
+        if self.log is not None and entity.undo(self.log, self.version):
             return True
         if self._copy is not None and not has_failed:
             with suppress(Exception):

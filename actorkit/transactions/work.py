@@ -46,11 +46,11 @@ class Work:
         "_expected",
         "_failed",
         "_hop",
-        "_rollback",
         "decision",
         "draft",
         "failure",
         "is_unusable",
+        "rollback",
         "version",
         "views",
     )
@@ -69,9 +69,9 @@ class Work:
             requests = [each for each in hop.stops[0].requests if each.handler != RESULT]
             if requests and requests[-1].index >= 0:
                 handlers = [each.handler for each in requests]
-        self._rollback = Rollback(entity, handlers)
+        self.rollback = Rollback(entity, handlers)
         self.decision = Decision(entity, call, time_us)
-        self.decision.undo = self._rollback.log
+        self.decision.undo = self.rollback.log
         self._emitters: list[str] = []
         """The handlers that have emitted events, each once."""
         self.version = entity.sequence
@@ -100,10 +100,12 @@ class Work:
                 return attachment.feature
         return None
 
-    def roll_back(self) -> bool:
-        """Undo the calls. Return False if the entity must be recovered from the journal instead."""
+    def roll_back(self, later: Sequence[Work] = ()) -> bool:
+        """Undo the calls, and those of ``later`` members of a convoy. Return False if the entity must be recovered."""
+        for work in later:
+            self.rollback.include(work.rollback)
         has_failed = self._failed is not None and isinstance(self._failed[1], HandlerFailed)
-        return self._rollback.restore(has_failed=has_failed)
+        return self.rollback.restore(has_failed=has_failed)
 
     def report_failure_of(self, index: int | None) -> CallError | None:
         """If the call with this index has failed here, log that and return its error."""
@@ -187,7 +189,7 @@ class Work:
         log = self.decision.undo
         if log is not None:
             return bool(log.why_incomplete)
-        if entity.gate.answers is None:
+        if entity.gate.answers is None and entity.held_change is None:
             # All events that the queries have seen are stored, and will never be undone.
             return False
         requests = self._hop.stops[0].requests

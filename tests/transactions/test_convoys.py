@@ -32,11 +32,13 @@ from actorkit.journal.protocols import Refused
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
 from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.recovering.undo_policy import UndoPolicy
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.checkers import audit_journal, read_contents
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
+from actorkit.transactions.convoy_participant import ConvoyParticipant
 from actorkit.transactions.records import record_in
 from tests.sharding.slow_world import COMMAND_S, Quote, run
 from tests.support.waiting import until
@@ -58,6 +60,11 @@ class Shop:
         self.type = system.get(Wallet, "a type")
         self.hall = system.get(Wallet, "hall")
         self._numbers = count()
+
+    def busy_wallet(self, id, level=1):
+        """Return a wallet that the node takes for busy. The highest level comes last."""
+        self.system.region._coordinator.levels.learn({f"transactions.Wallet/{id}": level})
+        return self.system.get(Wallet, id)
 
     def order(self, *more, **options):
         options.setdefault("idempotency_key", f"order-{next(self._numbers)}")
@@ -165,11 +172,12 @@ async def test_a_rejection_that_is_not_remembered_stores_nothing(actor_system, k
 
 async def test_the_last_entity_commits_a_convoy_in_which_it_stores_nothing(actor_system):
     shop = await open_shop(actor_system)
-    empty = shop.system.get(Wallet, "z")
+    await shop.sell(10, 2)
+    empty = shop.busy_wallet("z", level=9)
     [rejected] = await shop.amid_orders(atomically(shop.type.balance(), shop.hall.balance(), empty.withdraw(1)))
     assert type(rejected) is TooLittle
     assert any(each.promises and each.outcome is None for batch in shop.journal.batches for each in batch)
-    await shop.check(980, 980)
+    await shop.check(960, 960)
 
 
 async def test_a_lone_caller_and_callers_with_their_own_entities_form_no_convoy(actor_system):
@@ -240,6 +248,20 @@ async def test_each_member_has_its_own_key_and_context(actor_system):
     assert len({record_in(each.outcome).id for each in records}) == 20
 
 
+async def test_a_member_that_leaves_its_convoy_keeps_its_context(actor_system):
+    shop = await open_shop(actor_system, Witness)
+    await shop.sell(10, 2)
+
+    async def order():
+        request.set("mine")
+        with actorkit.context(user="me"):
+            return await shop.order(shop.system.get(Wallet, "voucher").close(), shop.system.get(Witness, "w").look())
+
+    await shop.system.get(Wallet, "voucher").deposit(1)
+    [replies] = await shop.amid_orders(order())
+    assert replies[3][:2] == ("mine", "me")
+
+
 async def test_a_snapshot_has_the_state_after_a_whole_convoy(actor_system):
     shop = await open_shop(actor_system, seats=90, snapshot_every_events=7)
     await shop.sell(25, 4)
@@ -285,17 +307,18 @@ async def test_a_member_may_delete_an_entity(actor_system):
     await shop.check(979, 979)
 
 
-async def test_a_stalled_entity_holds_up_only_the_orders_that_need_it(actor_system):
+@pytest.mark.parametrize("level", [0, 1], ids=["idle", "busy"])
+async def test_a_stalled_entity_holds_up_only_the_orders_that_need_it(actor_system, level):
     shop = await open_shop(actor_system)
     recovered = shop.journal.inner.stalled["transactions.Wallet/customer"] = asyncio.Event()
-    customer = shop.system.get(Wallet, "customer")
+    customer = shop.busy_wallet("customer", level)
     sale = asyncio.ensure_future(shop.sell(20, 20))
     await until(lambda: shop.counters.convoys)
     began_s = now_s()
     patient = asyncio.ensure_future(shop.order(customer.deposit(1), deadline_s=60))
     hasty = asyncio.ensure_future(shop.order(customer.deposit(1), deadline_s=2))
     assert {type(each) for each in await sale} == {tuple}
-    assert now_s() - began_s < 0.3 + 20 * 3 * COMMIT_S
+    assert now_s() - began_s < 0.3 * level + 20 * 3 * COMMIT_S
     with pytest.raises(Unavailable, match="customer"):
         await hasty
     recovered.set()
@@ -305,9 +328,59 @@ async def test_a_stalled_entity_holds_up_only_the_orders_that_need_it(actor_syst
 async def test_an_entity_that_cannot_be_recovered_fails_only_its_own_orders(actor_system):
     shop = await open_shop(actor_system)
     shop.system.region.services.blocked["transactions.Wallet/broken"] = actorkit.errors.JournalCorrupt("damaged")
-    [failed] = await shop.amid_orders(shop.order(shop.system.get(Wallet, "broken").deposit(1)))
+    [failed] = await shop.amid_orders(shop.order(shop.busy_wallet("broken").deposit(1)))
     assert type(failed) is RecoveryFailed
     await shop.check(980, 980)
+
+
+async def slowest_order_beside(shop, troubled, every_s):
+    """Return the time of the slowest order of ten callers, while a ``troubled`` order arrives again and again."""
+    await shop.sell(10, 10)
+    until_s = now_s() + 2
+    took_s = []
+
+    async def caller():
+        while now_s() < until_s:
+            began_s = now_s()
+            await shop.order()
+            took_s.append(now_s() - began_s)
+
+    others = []
+    callers = asyncio.gather(*(caller() for _ in range(10)))
+    while not callers.done():
+        others.append(asyncio.ensure_future(result_of(troubled(len(others)))))
+        await asyncio.wait([callers], timeout=every_s)
+    callers.result()
+    return max(took_s), {type(each) for each in await asyncio.gather(*others)}
+
+
+class SlowToActivate(SlowJournal):
+    async def read_starts(self, streams, **options):
+        await asyncio.sleep(0.02)
+        if any("/slow" in each for each in streams):
+            await asyncio.sleep(0.4)
+        return await super().read_starts(streams, **options)
+
+
+@pytest.mark.thorough
+async def test_a_flow_of_slow_activations_holds_up_no_other_order(actor_system):
+    shop = await open_shop(actor_system, inner=SlowToActivate(), tickets=10**6, seats=10**6)
+    slowest_s, results = await slowest_order_beside(
+        shop, lambda number: shop.order(shop.system.get(Wallet, f"slow {number}").deposit(1)), 0.2
+    )
+    assert slowest_s < 10 * COMMIT_S
+    assert results == {tuple}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("level", [0, 1], ids=["idle", "busy"])
+async def test_a_flow_of_orders_for_a_broken_entity_starves_no_other(actor_system, level):
+    shop = await open_shop(actor_system, inner=SlowToActivate(), tickets=10**6, seats=10**6)
+    broken = shop.busy_wallet("broken", level)
+    shop.system.region.services.blocked["transactions.Wallet/broken"] = actorkit.errors.JournalCorrupt("damaged")
+    slowest_s, results = await slowest_order_beside(shop, lambda _: shop.order(broken.deposit(1)), 0.015)
+    assert slowest_s < 0.15
+    assert results == {RecoveryFailed}
 
 
 async def test_two_sales_have_their_own_convoys(actor_system):
@@ -436,7 +509,7 @@ async def test_a_retry_is_not_rejected_while_its_convoy_may_still_commit(actor_s
     await shop.sell(10, 2)
     departures = shop.system.region._coordinator.departures
     begin = departures._begin
-    late = shop.system.get(Wallet, "late")
+    late = shop.busy_wallet("late")
     await late.balance()
     recovered = shop.journal.inner.stalled["transactions.Wallet/0 first"] = asyncio.Event()
 
@@ -447,7 +520,7 @@ async def test_a_retry_is_not_rejected_while_its_convoy_may_still_commit(actor_s
 
     departures._begin = with_patience
     first = asyncio.ensure_future(shop.order(late.need(1), idempotency_key="k", deadline_s=0.2))
-    slow = asyncio.ensure_future(shop.order(shop.system.get(Wallet, "0 first").deposit(1), deadline_s=60))
+    slow = asyncio.ensure_future(shop.order(shop.busy_wallet("0 first").deposit(1), deadline_s=60))
     with pytest.raises(OutcomeUnknown):
         await first
     retry = asyncio.ensure_future(shop.order(late.need(1), idempotency_key="k"))
@@ -495,11 +568,7 @@ async def test_a_commit_that_leaves_no_record_may_be_in_doubt(actor_system, faul
         return None
 
     shop.journal.on_append = hit_once
-    wallet = shop.system.get(Wallet, "z")
-    for _ in range(2):
-        # This makes it the busiest entity, and so the last.
-        await asyncio.gather(*(wallet.deposit(0) for _ in range(500)))
-        await atomically(shop.type.balance(), wallet.balance())
+    wallet = shop.busy_wallet("z", level=9)
     [rejected] = await shop.amid_orders(atomically(shop.type.balance(), shop.hall.balance(), wallet.withdraw(1)))
     assert type(rejected) is TooLittle
     assert shop.journal.on_append is None
@@ -513,6 +582,34 @@ async def test_a_member_that_the_journal_refuses_fails_no_other(actor_system):
     [failed] = await shop.amid_orders(shop.order(idempotency_key="odd"))
     assert type(failed) is HandlerFailed
     await shop.check(980, 980)
+
+
+async def test_a_refused_convoy_does_not_run_again_while_its_error_waits(actor_system):
+    class LosesOne(SlowJournal):
+        has_lost = False
+
+        async def append(self, batch):
+            if not self.has_lost and any(each.key == "plain" for each in batch):
+                self.has_lost = True
+                await asyncio.sleep(4 * COMMIT_S)
+                raise JournalUnavailable("once")
+            return await super().append(batch)
+
+    def refuse_once(batch):
+        if not any(each.promises for each in batch):
+            return None
+        shop.journal.on_append = None
+        return Spoil(lambda each: each.stream.endswith("/hall"), Refused("once"))
+
+    shop = await open_shop(actor_system, inner=LosesOne())
+    await shop.sell(10, 2)
+    shop.journal.on_append = refuse_once
+    plain = asyncio.ensure_future(result_of(shop.hall.withdraw.options(idempotency_key="plain")(10**6)))
+    await until(lambda: shop.journal.inner.has_lost)
+    assert len(await asyncio.gather(*shop.orders(10, idempotency_key=None))) == 10
+    assert type(await plain) is TooLittle
+    assert shop.journal.on_append is None
+    await shop.check(970, 970)
 
 
 async def test_small_limits_of_the_writer_never_split_the_appends_of_an_entity(actor_system):
@@ -546,6 +643,29 @@ async def test_a_burst_takes_trips_of_bounded_size_and_leaves_nothing_behind(act
     assert departures.keys == {}
     gc.collect()
     assert [each for each in gc.get_objects() if type(each) is Call and each.handler.name == "<convoy>"] == []
+
+
+@pytest.mark.pure
+async def test_an_entity_undoes_all_its_members_in_one_step(actor_system, monkeypatch):
+    """Undoing may search the whole state."""
+    shop = await open_shop(actor_system, seats=5)
+    undone = []
+    undo = UndoPolicy.undo
+    monkeypatch.setattr(UndoPolicy, "undo", lambda *args: undone.append(1) or undo(*args))
+    steps = []
+    undo_members = ConvoyParticipant._undo
+
+    def counted(participant, fates):
+        kept = len(participant._kept)
+        before = len(undone)
+        undo_members(participant, fates)
+        steps.append((kept - len(participant._kept), len(undone) - before))
+
+    monkeypatch.setattr(ConvoyParticipant, "_undo", counted)
+    await asyncio.gather(*map(result_of, shop.orders(100)))
+    assert max(steps) == (95, 1)
+    assert shop.counters.settlements == 0
+    await shop.check(995, 0)
 
 
 @pytest.mark.thorough

@@ -131,4 +131,4 @@ def test_a_queue_moves_a_held_entity_back_for_a_while():
     assert loads.visit("last", version=1, waiting=9, now_s=0.0) == 0
     assert loads.visit("first", version=1, waiting=9, now_s=0.5, holds=True) == 1
     assert loads.visit("first", version=2, waiting=0, now_s=1.2) == 1
-    assert loads.visit("first", version=3, waiting=0, now_s=1.6) == 0
+    assert loads.visit("first", version=3, waiting=0, now_s=2.3) == 0

@@ -131,6 +131,10 @@ def sort_answers(answers: Iterable[Answer], sequence: int) -> Reconciled:
             answer.durable = answer.durable or append is None or bool(append.events) or answer.is_promised
             true.append(answer)
     answered = {answer.call for answer in true if answer.is_last}
+    for call in answered:
+        if call.handler.kind.has_members:
+            # A convoy has an answer for each member. If the first has failed it, the others must not have it run again.
+            again.pop(call, None)
     # If the activation ended in the middle of a delivery, its other messages must still be handled.
     again.update((answer.call, None) for answer in true if answer.call not in answered)
     _renew_attachments(true)

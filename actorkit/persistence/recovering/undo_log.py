@@ -120,6 +120,13 @@ class UndoLog:
         if hasattr(state, "__dict__"):
             self._add(_restore_copy, vars(state), vars(state).copy())
 
+    def extend(self, later: UndoLog) -> None:
+        """Take over the log of the changes that have followed."""
+        self._steps += later._steps
+        self.displaced |= later.displaced
+        self.needs_large_copy = self.needs_large_copy or later.needs_large_copy
+        self.why_incomplete = self.why_incomplete or later.why_incomplete
+
     def undo(self) -> bool:
         """Reverse the changes. Return False if that is not possible; the state must then be discarded."""
         try:
