@@ -33,7 +33,7 @@ from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
 from actorkit.transactions.lanes import AGE_MAX_S, Lane, Lanes
 from actorkit.transactions.order import SHARED_FROM, KnownLevels, busy_by_node, by_node
-from actorkit.transactions.records import TransactionRecord
+from actorkit.transactions.records import Share, TransactionRecord
 
 _MEMBERS_MAX: Final = 128
 _CALLS_MAX: Final = 512
@@ -89,8 +89,8 @@ class Rider(Protocol):
         """Apply for another turn when a stalled entity has answered."""
         ...
 
-    def trip_decided(self, record: TransactionRecord, confirm: Confirm, decider: str) -> None:
-        """Reply once the events are stored. Those of the entity ``decider`` are stored already."""
+    def trip_decided(self, record: TransactionRecord, unconfirmed: Sequence[Share], confirm: Confirm) -> None:
+        """Reply once these shares are stored."""
         ...
 
     def trip_aborted(self, verdict: Verdict) -> None:
@@ -366,7 +366,10 @@ class Departures:
             elif fate.what in ("stored", "again"):
                 passing.update(rider.requests)
             if fate.record is not None:
-                rider.trip_decided(fate.record, confirm, trip.streams[-1])
+                unconfirmed: list[Share] = []
+                if fate.what == "stored":
+                    unconfirmed = [share for share in fate.record.shares if share.stream != trip.streams[-1]]
+                rider.trip_decided(fate.record, unconfirmed, confirm)
                 continue
             rider.call.queue_again()
             if fate.what == "alone":

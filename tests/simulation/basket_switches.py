@@ -89,7 +89,7 @@ def _only_the_first_append_is_recovered() -> list[Any]:
 
 
 def _members_are_not_undone() -> list[Any]:
-    def rolled_back(self: Work) -> bool:
+    def rolled_back(self: Work, later: object = ()) -> bool:
         self._entity.sequence = self.version
         return True
 
