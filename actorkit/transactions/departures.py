@@ -176,8 +176,8 @@ class Departures:
         asyncio.gather(*answers).add_done_callback(partial(self._activated, rider))
 
     def _activated(self, rider: Rider, answers: asyncio.Future[Any]) -> None:
-        rider.call.waited_for = None
         if answers.exception() is None:
+            rider.call.waited_for = None
             self._enter_lane(rider)
         else:
             rider.run_alone()

@@ -175,7 +175,7 @@ def check_acknowledged(
     if entities is None:
         entities = sorted(shares)
     for entity in entities:
-        # The caller of a convoy's member waits only for its events.
+        # A convoy's member is answered even if an entity fails before it has stored a record without events.
         records = streams.get(entity, []) + commits.promised_outcomes.get(entity, [])
         checked = _Acknowledged(entity, records, shares.get(entity, []), refusals_decided_anew, commits.transactions)
         violations += checked.by_key()
