@@ -103,13 +103,13 @@ class ConvoyParticipant(Participant):
         self._epoch = entity.shard.epoch
         events: list[NewEvent] = []
         entity.held_change = Change(entity.sequence, events, None)
-        # One time for all, so that the appends may be stored in any order.
-        time_us = max(services.clock.wall_us(), entity.time_us)
+        time_us = entity.time_us
         until_s = services.loop.time() + SLICE_S
         members = list(convoy.members)
         size_bytes = convoy.size_bytes
         for number in self._calls:
             member = members[number]
+            time_us = max(services.clock.wall_us(), time_us)
             if number in self._repeated:
                 members[number] = replace(member, left="alone")
             elif self._works and (entity.is_damaged or services.loop.time() > until_s):
@@ -123,6 +123,7 @@ class ConvoyParticipant(Participant):
         if entity.entity_type.keeps_state:
             state_actors += (entity.stream,)
         if len(convoy.stops) == 1:
+            time_us = max(services.clock.wall_us(), time_us)
             self._decide_members(members, fates_of(members, state_actors, record_max_bytes(entity)), time_us)
             return
         guard = Promise(entity.shard.number, self._epoch, entity.stream, GUARD)
@@ -173,7 +174,7 @@ class ConvoyParticipant(Participant):
             self._abort(verdict)
             return
         self._undo(fates)
-        answers = self._answers(verdict, is_deciding=True)
+        answers = self._answers(verdict, decided_us=time_us)
         for answer in answers:
             answer.if_outdated = outdated
         stamp = entity.services.stamps.next(time_us)
@@ -221,7 +222,7 @@ class ConvoyParticipant(Participant):
         verdict = self._with_levels(verdict)
         self._call.reply(verdict)
         self._undo(verdict.fates)
-        self._commit(self._answers(verdict, is_deciding=False))
+        self._commit(self._answers(verdict, decided_us=None))
         if not self._kept and entity.gate.answers is not None and not entity.ended:
             self._hold_until_stored()
 
@@ -242,8 +243,12 @@ class ConvoyParticipant(Participant):
         assert self._entity.held_change is not None
         return self._entity.held_change.after
 
-    def _answers(self, verdict: Verdict, *, is_deciding: bool) -> list[Answer]:
-        """Return an answer with the entity's append for each stored member. Only the last one replies."""
+    def _answers(self, verdict: Verdict, *, decided_us: int | None) -> list[Answer]:
+        """Return an answer with the entity's append for each stored member. Only the last one replies.
+
+        ``decided_us`` is the present time at the last entity, and ``None`` at a held one.
+        """
+        is_deciding = decided_us is not None
         stamps = self._entity.services.stamps
         numbers = [number for number in self._works if verdict.fates[number].what == "stored"]
         kept = set(self._kept)
@@ -258,8 +263,8 @@ class ConvoyParticipant(Participant):
             record = verdict.fates[number].record
             assert draft is not None
             assert record is not None
-            if is_deciding and number not in kept:
-                draft = replace(draft, expected=version)
+            if decided_us is not None and number not in kept:
+                draft = replace(draft, expected=version, time_us=decided_us)
             record = record_for(record, len(self._convoy.members[number].hop.shares))
             fulfils = not is_deciding and not answers
             append = completed(

@@ -12,7 +12,7 @@ give up their turns and wait for an empty query to that entity, so that they hol
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,7 +31,7 @@ from actorkit.transactions.convoy_feature import ConvoyFeature
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
-from actorkit.transactions.lanes import AGE_MAX_S, Lane, Lanes
+from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lane, Lanes
 from actorkit.transactions.order import SHARED_FROM, KnownLevels, busy_by_node, by_node
 from actorkit.transactions.records import Share, TransactionRecord
 
@@ -40,8 +40,15 @@ _CALLS_MAX: Final = 512
 """The limit on the calls of all members, and so on the entities of a trip and on the work for its verdict."""
 _SETBACKS_MAX: Final = 8
 """A transaction runs alone after this many trips without a result, or waits for a stalled entity."""
+_COMMON_SHARE: Final = 1 / 20
+"""A rider has two entities that are each in this share of the node's contended transactions; see ``Demand``."""
+_COMMON_SHARE_IN_LANE: Final = 1 / 64
+"""The same for a shared lane. Near one threshold, half would ride, and their convoys would wait for the other half."""
 _SHARING: Final = 1.5
-"""A trip with this many members per entity makes its lane shared. Else the first callers to return would run alone."""
+"""A lane is *shared* after a trip with this many members per entity, not counting the entity with the most.
+
+It then attracts the transactions on its entities. Otherwise the first callers to return would run alone.
+"""
 _PATIENCE_MIN_S: Final = 0.2
 _OVERDUE_S: Final = 0.2
 """A trip is overdue when it has taken this much longer than twice its patience."""
@@ -143,27 +150,29 @@ class Departures:
         """The idempotency keys on trips that may still commit, each with the trip's first entity."""
         self._rejecting: set[str] = set()
         """The entities that have rejected members on their last trip, and passed none."""
+        self._demand = Demand()
         self._lanes = Lanes[Rider]()
         self._due: dict[Lane[Rider], None] = {}
         self._probes: dict[str, asyncio.Future[Any]] = {}
         """The unanswered query to each stalled entity."""
         self._overload = Overload()
         self._trip_s = 0.0
-        """The time that a trip takes until its verdict. It rises at once, and falls slowly."""
+        """The time that a trip takes until its verdict. It rises quickly, and falls slowly."""
 
-    def suits(self, streams: Iterable[str], busy: list[str]) -> bool:
+    def suits(self, streams: Collection[str], busy: list[str]) -> bool:
         """Return whether a transaction with these entities should ride. Those in ``busy`` have a level."""
         shared: list[str] = []
+        least_share = _COMMON_SHARE
         for stream in streams:
-            if stream in self.wanted and self.wanted[stream] + 1 >= SHARED_FROM:
+            if stream in self._lanes.of and self._loop.time() < self._lanes.of[stream].shared_until_s:
                 shared.append(stream)
-            elif stream in self._probes or (stream in self._lanes.of and self._is_shared(self._lanes.of[stream])):
-                # Its riders may have no turn just now. Lone transactions would keep getting in before their convoy.
+                least_share = _COMMON_SHARE_IN_LANE
+            elif stream in self._probes or (stream in self.wanted and self.wanted[stream] + 1 >= SHARED_FROM):
+                # The riders of a stalled entity have no turn, and lone transactions would keep getting in before them.
                 shared.append(stream)
-        return bool(shared) and len({*shared, *busy}) > 1 and self.feature.may_be_used()
-
-    def _is_shared(self, lane: Lane[Rider]) -> bool:
-        return self._loop.time() < lane.shared_until_s
+        if not shared or self._demand.count(streams, self._loop.time()) < least_share:
+            return False
+        return len({*shared, *busy}) > 1 and self.feature.may_be_used()
 
     def board(self, rider: Rider) -> None:
         """Let a rider wait for a convoy, once its entities are active. An idle one may have to be recovered."""
@@ -295,7 +304,8 @@ class Departures:
         )
         trip = _Trip(riders, streams, now_s, is_full=bool(lane.waiting))
         trip.timer = self._loop.call_later(2 * min(patience_s, hold_s) + _OVERDUE_S, self._overdue, trip)
-        if sum(map(len, convoy.numbers)) >= _SHARING * len(streams):
+        counts = sorted(map(len, convoy.numbers))[:-1]
+        if sum(counts) >= _SHARING * len(counts):
             lane.shared_until_s = now_s + AGE_MAX_S + patience_s
         self._services.counters.convoys += 1
         self._services.counters.convoy_members += len(riders)
@@ -344,7 +354,8 @@ class Departures:
             has_room = not trip.is_full and all(fate.what != "deferred" for fate in verdict.fates)
             if has_room and trip.timer is not None:
                 trip.expected = min(len(self._lanes.of[trip.streams[0]].waiting) + len(trip.riders), _MEMBERS_MAX)
-            took_s = self._loop.time() - trip.began_s
+            # One trip that has waited for a frozen node must not make the next riders give up.
+            took_s = min(self._loop.time() - trip.began_s, 2 * max(self._trip_s, _PATIENCE_MIN_S))
             self._trip_s = max(took_s, (3 * self._trip_s + took_s) / 4)
             again = self._give_fates(trip, verdict.fates)
         else:

@@ -25,6 +25,34 @@ T = TypeVar("T", bound=_Transaction)
 AGE_MAX_S: Final = 2.0
 """An older lane is formed anew from its links, so that one transaction does not tie two sales together for good."""
 _LINKS_MAX: Final = 1_000
+_COUNTED_MAX: Final = 1_024
+
+
+class Demand:
+    """Measures how common entities are among the node's recent transactions with a contended entity.
+
+    A lane has one trip at a time, and the trips of different nodes wait for each other. Lone transactions that spread
+    over hundreds of wallets run side by side instead, even if some collide. A convoy would also wait for each of them.
+    """
+
+    def __init__(self) -> None:
+        self._counts: dict[str, int] = {}
+        self._total = 0
+        self._last_s = -inf
+
+    def count(self, streams: Collection[str], now_s: float) -> float:
+        """Count a transaction. Return the share of the recent ones that have its second most common entity."""
+        if now_s > self._last_s + AGE_MAX_S:
+            self._counts = {}
+            self._total = 0
+        elif self._total >= _COUNTED_MAX:
+            self._counts = {stream: count // 2 for stream, count in self._counts.items() if count > 1}
+            self._total //= 2
+        self._last_s = now_s
+        self._total += 1
+        for stream in streams:
+            self._counts[stream] = self._counts.get(stream, 0) + 1
+        return sorted([0, *map(self._counts.__getitem__, streams)])[-2] / self._total
 
 
 @dataclass(slots=True, eq=False)
