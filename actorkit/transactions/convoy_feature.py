@@ -62,7 +62,8 @@ class ConvoyFeature:
                     "transaction.convoys_off",
                     why="Transactions wait for each other at several busy entities. In convoys they would share their "
                     "commits, but release 0.8.0 could no longer open the journal.",
-                    remedy="Set PersistenceSettings.convoys to True, or to False to end this warning.",
+                    remedy="Set PersistenceSettings.convoys (in a file, `convoys` under [persistence]) to true, "
+                    "or to false to end this warning.",
                 )
         except JournalError as error:
             _log.warning("journal.feature_unavailable", feature="convoys", why=str(error))

@@ -1,8 +1,8 @@
 """Forms the convoys of one node, sends them off, and gives each member its fate. See ``convoy.py``.
 
-A transaction *rides* if two of its entities are busy, and this node's other transactions want one of them too. It first
-gets its turn from ``Admission``, which bounds the riders. It then waits in a lane (``lanes.py``). The lane's next
-convoy gathers during its present trip, as in group commit.
+A transaction *rides* if two of its entities are busy and common on this node, and other transactions want one of them
+now. It first gets its turn from ``Admission``, which bounds the riders. It then waits in a lane (``lanes.py``). The
+lane's next convoy gathers during its present trip, as in group commit.
 
 A rider's entities that are not busy are activated before it enters its lane, so that no trip waits for a recovery.
 An entity is *stalled* if it has sent a trip back, cannot be reached, or is on a trip that is overdue. Its riders then

@@ -1,4 +1,4 @@
-"""Groups the transactions that wait for a convoy by their entities. This module does no I/O.
+"""Finds which transactions have entities in common, and groups those that wait for a convoy. This module does no I/O.
 
 Transactions that have a common entity share a *lane*, and a lane has one trip at a time. A lane keeps its entities for
 a while. Otherwise thirty nights of a hotel would fall apart into many small convoys, which overlap with those of other
