@@ -117,6 +117,8 @@ class ConvoyParticipant(Participant):
             else:
                 members[number] = self._run_member(number, member, time_us, TRIP_MAX_BYTES - size_bytes)
                 size_bytes += _size_bytes(members[number].hop) - _size_bytes(member.hop)
+                # Reading ``context.now_us`` may have advanced it.
+                time_us = self._works[number].decision.time_us
         for number in self._kept:
             events += self._works[number].decision.events
         state_actors = convoy.state_actors

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from actorkit.ids import NO_TRACE
 from actorkit.transactions.convoy import Member, fates_of
 from actorkit.transactions.hops import Hop
-from actorkit.transactions.lanes import AGE_MAX_S, Lanes
+from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lanes
 from actorkit.transactions.records import Share
 
 ENTITIES = "abcde"
@@ -113,3 +113,20 @@ def test_one_transaction_ties_two_sales_together_only_for_a_while():
     for lane in set(lanes.of.values()):
         assert lanes.renew(lane, 3 * AGE_MAX_S) == []
     assert lanes.of == {}
+
+
+@given(st.lists(st.lists(st.sampled_from("abcdefghij"), min_size=2, max_size=4, unique=True), min_size=1, max_size=40))
+def test_demand_is_the_share_of_a_transactions_second_most_common_entity(baskets):
+    demand = Demand()
+    for number, basket in enumerate(baskets, 1):
+        counts = sorted(sum(entity in each for each in baskets[:number]) for entity in basket)
+        assert demand.count(basket, 0) == counts[-2] / number
+
+
+def test_demand_follows_a_new_sale_and_forgets_after_a_pause():
+    demand = Demand()
+    for number in range(10_000):
+        share = demand.count([f"payer {number}", "shop"], 0)
+    assert share < 1 / 500
+    assert [demand.count(["type", "hall"], 0) for _ in range(60)][-1] > 1 / 20
+    assert demand.count(["night 1", "night 2"], 2 * AGE_MAX_S) == 1

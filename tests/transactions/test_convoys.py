@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import random
 from contextvars import ContextVar
 from itertools import count
 
@@ -191,6 +192,23 @@ async def test_a_lone_caller_and_callers_with_their_own_entities_form_no_convoy(
     assert "convoys" not in await shop.journal.features()
 
 
+@pytest.mark.parametrize(("wallets", "least", "most"), [(10, 0.9, 1), (300, 0, 0.02)], ids=["dense", "sparse"])
+async def test_transfers_ride_only_if_many_have_two_wallets_in_common(actor_system, wallets, least, most):
+    shop = await open_shop(actor_system)
+    refs = [shop.system.get(Wallet, str(number)) for number in range(wallets)]
+    chance = random.Random(1)
+
+    async def caller():
+        for _ in range(8):
+            await atomically(*(each.deposit(1) for each in chance.sample(refs, 2)))
+
+    await asyncio.gather(*(caller() for _ in range(128)))
+    before = shop.counters.convoy_members
+    await asyncio.gather(*(caller() for _ in range(128)))
+    assert least <= (shop.counters.convoy_members - before) / (8 * 128) <= most
+    assert sum(await asyncio.gather(*(each.balance() for each in refs))) == 4 * 8 * 128
+
+
 async def test_a_reply_follows_the_events_the_views_and_the_messages_of_its_order(actor_system):
     shop = await open_shop(actor_system)
     view = shop.system.view(Wallet.shown)
@@ -227,6 +245,32 @@ class Witness(PersistentActor[Visits, Seen], name="convoys.Witness"):
     def look(self) -> tuple[str, str, str | None]:
         self.emit(Seen(request.get()))
         return request.get(), self.context.metadata["user"], self.context.idempotency_key
+
+    @command
+    def note(self, reads_time: bool) -> int | None:
+        self.emit(Seen(""))
+        return self.context.now_us if reads_time else None
+
+
+@pytest.mark.parametrize("step_us", [1, -2_000_000], ids=["running", "set back"])
+async def test_each_member_reads_the_clock_and_an_entitys_time_never_decreases(actor_system, monkeypatch, step_us):
+    shop = await open_shop(actor_system, Witness)
+    witnesses = [shop.system.get(Witness, id) for id in "ab"]
+
+    def note(reads_time):
+        return atomically(*(each.note(reads_time) for each in witnesses))
+
+    await asyncio.gather(*(note(False) for _ in range(8)))
+    clock = shop.system.region.services.clock
+    readings = count(clock.wall_us() + step_us, step_us)
+    monkeypatch.setattr(type(clock), "wall_us", lambda _: next(readings))
+    before = shop.counters.convoy_members
+    await asyncio.gather(*(note(number == 5) for number in range(12)))
+    assert shop.counters.convoy_members == before + 12
+    for id in "ab":
+        times = [each.time_us for each in await stored(shop.journal) if each.stream == f"convoys.Witness/{id}"]
+        assert times == sorted(times)
+        assert len(set(times[-12:])) == (12 if step_us > 0 else 2)
 
 
 async def test_each_member_has_its_own_key_and_context(actor_system):
