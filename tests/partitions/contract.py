@@ -121,6 +121,18 @@ class RouterSpec(JournalSpec, RemovalSpec):
         await super().test_a_store_behind_wrappers_keeps_its_parts(store)
         assert router_of(FaultyJournal(store)) is router_of(store)
 
+    # ------------------------------------------------------------------------------- a router does not join appends
+
+    async def test_it_tells_the_nodes_not_to_form_convoys(self, store: Store) -> None:
+        assert not store.capabilities.joins_appends
+
+    test_an_append_with_only_promises_leaves_no_record = None
+    test_an_append_with_only_promises_is_checked_as_usual = None
+    test_joined_appends_are_stored_like_others = None
+    test_joined_appends_are_refused_together = None
+    test_joined_appends_are_not_stored_after_one_that_has_failed = None
+    test_joined_appends_are_fenced_with_a_part_that_lacks_its_promise = None
+
     # ------------------------------------------------------ only messages up to the mark are looked up at their sender
 
     async def test_a_message_above_the_mark_is_trusted_once(self, store: Store) -> None:

@@ -316,7 +316,10 @@ async def test_an_entity_that_fails_while_it_is_held_leaves_a_filter_with_the_ke
     await put_new(account, "new")
     assert filter_of(system).lacks("promised")
     [entity] = system.region.memory.here.values()
-    entity.hold(SimpleNamespace(key="promised", progress="ended", queue_again=lambda executed_perhaps: False))
+    hop = SimpleNamespace(kind=SimpleNamespace(has_members=False))
+    entity.hold(
+        SimpleNamespace(handler=hop, key="promised", progress="ended", queue_again=lambda executed_perhaps: False)
+    )
     entity.fail()
     await put(account, "next")
     assert not filter_of(system).lacks("promised")
