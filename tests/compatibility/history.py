@@ -24,6 +24,7 @@ COMMITS = {
     "0.6.0": "e0ec48d0",
     "0.7.0": "a7123dc0",
     "0.8.0": "f4e2c84c",
+    "0.9.0": "d90a82e0",
 }
 """The commit of each release."""
 CLUSTER_RELEASES = ("0.7.0", "0.8.0")
