@@ -11,12 +11,9 @@ Importing this package loads only the API for declaring entities and workflows. 
 is loaded by the first `ActorSystem`.
 """
 
-import sys as _sys
 from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
-from actorkit._compat.modules import OldModuleFinder as _OldModuleFinder
-from actorkit._util import deprecation as _deprecation
 from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.version import __version__ as __version__
 from actorkit.actor.actor import Actor
@@ -97,31 +94,14 @@ else:
         "Workers": "workers",
         "system_from_config": "cli.own_program",
     }
-    _deprecated_name = _deprecation.deprecated_names(
-        __name__,
-        {
-            name: _deprecation.DeprecatedName(f"actorkit._compat.{module}:{name}", "0.2.0", advice)
-            for module, name, advice in (
-                ("cluster", "ClusterEvent", "use ActorSystem.follow_members()"),
-                ("cluster", "ClusterNode", "pass listen=, advertise=, tls=, labels= and owns= to ActorSystem"),
-                ("system", "Message", "call the handler on a reference from ActorSystem.get()"),
-            )
-        },
-    )
 
     def __getattr__(name: str) -> object:
-        if name in ("client", "erasure", "operations", "problems"):
-            # Programs may use these modules after a bare `import actorkit`, which loaded them in 0.2.0.
-            return _import_module(f"actorkit.{name}")
         if name not in _LAZY:
-            return _deprecated_name(name)
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(_import_module(f"actorkit.{_LAZY[name]}"), name)
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *_LAZY})
-
-
-_sys.meta_path.append(_OldModuleFinder())
 
 
 __all__ = [

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
-from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.actor.settings import ActorSettings
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.settings import WriterSettings
@@ -46,10 +43,3 @@ class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Workflow execution."""
     sharded: ShardedSettings = ShardedSettings()
     """Instances of `ShardedActor`: their number, mailboxes and time limits."""
-
-
-if not TYPE_CHECKING:
-    _ADVICE = "pass listen=, advertise=, tls=, labels= and owns= to ActorSystem"
-    __getattr__ = deprecated_names(
-        __name__, {"ClusterNode": DeprecatedName("actorkit._compat.cluster:ClusterNode", "0.2.0", _ADVICE)}
-    )

@@ -60,9 +60,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
-
-from actorkit._util.deprecation import DeprecatedName, deprecated_names, warn_deprecated
+from typing import Any, ClassVar, Self
 
 __all__ = [
     "ActorFailed",
@@ -216,11 +214,6 @@ class Rejected(CallError):
         Returns:
             An instance of the class with this code, or a plain `Rejected` if this program has no such class.
         """
-        if isinstance(reason := cast("object", attributes), str):
-            # Pickles of 0.1.0 pass these arguments too.
-            advice = "use Rejected.rebuild(code, attributes, args)"
-            warn_deprecated("Rejected.rebuild(code, reason, details)", since="0.2.0", advice=advice)
-            attributes, args = {"reason": reason, "details": dict(args)}, (reason,)
         cls = Rejected.registry.get(code)
         rejected = Rejected.__new__(cls or Rejected, *args)
         vars(rejected).update(attributes if cls is not None else {**attributes, "code": code})
@@ -789,13 +782,3 @@ class NamespaceMismatch(JournalError):
 
 class JournalCorrupt(JournalError):
     """The stored data is inconsistent, for example because an event is missing or duplicated."""
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(
-        __name__,
-        {
-            name: DeprecatedName(f"actorkit._compat.errors:{name}", "0.2.0", "it is never raised, so remove it")
-            for name in ("CallCycle", "CallingOutAfterEmit")
-        },
-    )

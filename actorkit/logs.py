@@ -22,7 +22,6 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TextIO, cast
 
 from actorkit._util.bare_loop import BareLoop
-from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
 from actorkit._util.lazy_logger import LazyLogger
 from actorkit._util.log_writer import LogWriter
 from actorkit._util.nested_loops import current_loop
@@ -261,13 +260,3 @@ def logger(**fields: str) -> Any:
 def get_logger(name: str) -> Any:
     """Return a logger like ``structlog.get_logger(name)``, for the modules that ``import actorkit`` loads."""
     return LazyLogger(name)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(
-        __name__,
-        {
-            "turn_fields": DeprecatedName("actorkit.logs:add_context", "0.2.0"),
-            "LogFields": RemovedName("0.1.1", "actors have no turns; use actorkit.logs.add_context for log fields"),
-        },
-    )

@@ -15,12 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, TypeVarTup
 from uuid import UUID
 
 from actorkit import logs
-from actorkit._compat.cluster import ClusterEvent, ClusterNode, EventStream, EventStreams
-from actorkit._compat.singletons import INSTEAD_OF_SINGLETONS, SINGLETON_ID, start_singleton, started_handler
-from actorkit._compat.system import Message, ask
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
 from actorkit._util.decimals import node_decimals
-from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprecated
 from actorkit._util.forks import this_process
 from actorkit._util.life_cycle import LifeCycle, Phase, despite_cancellation
 from actorkit._util.loops import check_loop
@@ -155,9 +151,6 @@ class ActorSystem:
         transport: Replaces the network transport between nodes.
         on_fatal: Called when the store has failed in a way that the process must not survive. The default exits the
             process with status 70.
-        singletons: Deprecated since 0.2.0. Use an entity with a fixed id whose command sets its own reminder.
-        cluster: Deprecated since 0.2.0. Pass `listen`, `advertise`, `tls`, `labels` and `owns`.
-        on_downed: Deprecated since 0.2.0, and never called.
 
     Raises:
         ConfigurationError: The journal URL, a schedule or a task is invalid.
@@ -187,9 +180,6 @@ class ActorSystem:
         randomness: Randomness | None = None,
         transport: Transport | None = None,
         on_fatal: Callable[[JournalFailed], None] = exit_process,
-        singletons: Sequence[type[Any]] = (),
-        cluster: ClusterNode | None = None,
-        on_downed: Callable[[str], None] | None = None,
     ) -> None:
         from actorkit.assembly import NodeOptions, store_for
         from actorkit.cluster.tasks import tasks_by_name
@@ -197,22 +187,6 @@ class ActorSystem:
         from actorkit.operations.guard import checked_access
         from actorkit.persistence.handling.services import Counters
 
-        if cluster is not None:
-            advice = "nodes find each other through the journal; pass listen=, advertise=, tls=, labels= and owns="
-            warn_deprecated("ActorSystem(cluster=...)", since="0.2.0", advice=advice)
-            listen = listen or cluster.remoting
-            advertise = advertise or cluster.advertise
-            tls = tls or cluster.tls
-            owns = owns and cluster.weight > 0
-            if labels is None:
-                labels = cluster.all_labels
-        if on_downed is not None:
-            advice = "it is never called, because an excluded node joins again"
-            warn_deprecated("ActorSystem(on_downed=...)", since="0.2.0", advice=advice)
-        if singletons:
-            warn_deprecated("ActorSystem(singletons=...)", since="0.2.0", advice=INSTEAD_OF_SINGLETONS)
-            for cls in singletons:
-                started_handler(cls)
         clock = clock or SystemClock()
         randomness = randomness or SystemRandomness()
         if operations is None:
@@ -224,7 +198,7 @@ class ActorSystem:
             raise ConfigurationError("console= or ACTORKIT_CONSOLE must be 'on', 'read-only' or 'off'.")
         self._options = NodeOptions(
             shards=shards,
-            entities=tuple(dict.fromkeys((*entities, *singletons))),
+            entities=tuple(dict.fromkeys(entities)),
             overrides={step_system: self, **overrides_by_dependency(dependencies)},
             schedules=None if schedules is None else _declarations(schedules),
             tasks=tasks_by_name(tasks),
@@ -262,8 +236,6 @@ class ActorSystem:
         self._parts: NodeParts | None = None
         self._leaving = False
         self._failed: JournalFailed | None = None
-        self._singletons = tuple(dict.fromkeys(singletons))
-        self._event_streams: EventStreams | None = None
 
         # The remaining attributes exist once the system has been started.
         self.loop: asyncio.AbstractEventLoop
@@ -319,7 +291,6 @@ class ActorSystem:
             async with self._life.starting() as opened:
                 self._begin_incarnation()
                 shutdown = Shutdown()
-                opened.callback(self._end_event_streams)
                 runs_entities = not self._options.client and not self._read_only
                 if runs_entities:
                     opened.enter_context(node_decimals.adopted(self.loop))
@@ -330,8 +301,6 @@ class ActorSystem:
                 if not self._read_only:
                     types = self._types_at_start()
                     self._use(await assemble(self, self.settings, self._options, self._schemas, types, shutdown))
-        for cls in self._singletons:
-            start_singleton(self.region, cls)
 
     def _begin_incarnation(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -412,11 +381,6 @@ class ActorSystem:
         if is_first:
             self._parts.spare_caller()
         return not self._parts.waits_for_caller()
-
-    def _end_event_streams(self) -> None:
-        if self._event_streams is not None:
-            self._event_streams.end()
-            self._event_streams = None
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -959,49 +923,6 @@ class ActorSystem:
         """
         self._check_started()
         return self.runtime.spawn(factory, name, mailbox=mailbox)
-
-    # ----------------------------------------------------------------------------------------------------- deprecated
-
-    if not TYPE_CHECKING:
-        singletons = RemovedAttribute(since="0.1.1", advice=INSTEAD_OF_SINGLETONS)
-
-        @property
-        @deprecated("ActorSystem.courier", since="0.3.0", advice="use ActorSystem.relay")
-        def courier(self) -> AnyRelay:
-            return self.relay
-
-        def __dir__(self) -> list[str]:
-            # Tools such as `create_autospec` read every listed attribute, and would trigger the warning.
-            return [name for name in super().__dir__() if name != "courier"]
-
-        @deprecated("ActorSystem.own_all_shards()", since="0.2.0", advice="use ActorSystem.served()")
-        def own_all_shards(self) -> Awaitable[None]:
-            return self.served()
-
-        @deprecated("ActorSystem.cluster_events()", since="0.2.0", advice="use ActorSystem.follow_members()")
-        def cluster_events(self) -> AsyncIterator[ClusterEvent]:
-            """Without ``cluster=`` or ``listen=``, the stream ends at once."""
-            self._check_started()
-            stream = EventStream(self.settings.cluster.events_max, lambda: self.members)
-            if self._options.listen and self._life.phase in (Phase.RUNNING, Phase.STOPPING):
-                self._event_streams = self._event_streams or EventStreams(self.clustering.cluster)
-                self._event_streams.add(stream)
-            else:
-                stream.end()
-            return stream
-
-        @deprecated("ActorSystem.singleton()", since="0.2.0", advice=f'use system.get(cls, "{SINGLETON_ID}")')
-        def singleton(self, cls: type[Any]) -> Any:
-            if cls not in self._singletons:
-                raise ConfigurationError(
-                    f"{cls.__qualname__} is not a singleton. Pass it in ActorSystem(singletons=[...])."
-                )
-            return self.get(cls, SINGLETON_ID)
-
-        @deprecated("ActorSystem.ask()", since="0.2.0", advice="use getattr(system.get(cls, id), handler)(*arguments)")
-        def ask(self, message: Message) -> Awaitable[Any]:
-            self._check_started()
-            return ask(self.region, message)
 
 
 async def _system_in_slot() -> ActorSystem:

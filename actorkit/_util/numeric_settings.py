@@ -21,3 +21,8 @@ def convert_numbers(settings: msgspec.Struct) -> None:
 @cache
 def _numeric_fields(settings: type[Any]) -> list[tuple[str, type[Any]]]:
     return [(field.name, field.type) for field in msgspec.structs.fields(settings) if field.type in (int, float)]
+
+
+class NumericSettings(msgspec.Struct, frozen=True, kw_only=True):
+    def __post_init__(self) -> None:
+        convert_numbers(self)

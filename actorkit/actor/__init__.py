@@ -3,9 +3,6 @@
 Subclass `Actor`, and start it with `ActorSystem.spawn`. Entities do not use this package.
 """
 
-from typing import TYPE_CHECKING
-
-from actorkit._util.deprecation import RemovedName, deprecated_names
 from actorkit.actor.actor import Actor, ActorContext, Signal, Terminated
 from actorkit.actor.dead_letters import DeadLetter, DeadLetters, Reason
 from actorkit.actor.mailbox import StashFull
@@ -32,13 +29,3 @@ __all__ = [
     "Timers",
     "by_type",
 ]
-
-
-if not TYPE_CHECKING:
-    _TURNS = RemovedName(
-        "0.1.1", "actors have no turns; use self.context, and actorkit.logs.add_context for log fields"
-    )
-    _DEADLINES = RemovedName("0.1.1", "pass deadline_s= to ask() and send()")
-    __getattr__ = deprecated_names(
-        __name__, {"Turn": _TURNS, "current_turn": _TURNS, "Deadlines": _DEADLINES, "Expirable": _DEADLINES}
-    )

@@ -5,10 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from actorkit._util.clock import Clock, Randomness
-from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprecated
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.actor.timers import Timers
@@ -94,32 +93,6 @@ class Actor(Generic[M]):
         """
         return None
 
-    if not TYPE_CHECKING:
-        new_turn = RemovedAttribute(
-            since="0.1.1", advice="plain actors have no turns; use self.context.log for log fields"
-        )
-
-        def restarting(self, error: Exception) -> Awaitable[None] | None:
-            """Deprecated: override ``stopped``. An actor that overrides this hook gets it instead, before a restart."""
-            return None
-
-        restarting.__deprecated__ = "override stopped()"  # keeps the hook out of the API reference
-
-        def __init_subclass__(cls, **kwargs: Any) -> None:
-            super().__init_subclass__(**kwargs)
-            if "restarting" in vars(cls):
-                advice = "override stopped(), which also runs before a restart"
-                warn_deprecated(f"{cls.__qualname__}.restarting()", since="0.2.0", advice=advice)
-
-
-def last_hook(actor: Actor[Any], restart_cause: Exception | None) -> Awaitable[None] | None:
-    """Call ``stopped``, or the deprecated ``restarting`` if the actor overrides it and is about to restart."""
-    legacy: Any = actor
-    if restart_cause is None or legacy.__class__.restarting is vars(Actor)["restarting"]:
-        return actor.stopped()
-    result: Awaitable[None] | None = legacy.restarting(restart_cause)
-    return result
-
 
 class ActorContext(ABC):
     """An actor's access to its children, timers and stash. Use it only from within the actor."""
@@ -200,23 +173,3 @@ class ActorContext(ABC):
     @abstractmethod
     def unstash_all(self) -> None:
         """Moves all stashed messages to the front of the mailbox, in their order of arrival."""
-
-    if not TYPE_CHECKING:
-
-        @property
-        @deprecated(
-            "ActorContext.system",
-            since="0.2.0",
-            advice="use context.spawn, context.clock and context.randomness, or pass the system",
-        )
-        def system(self) -> Any:
-            return self.services.runtime
-
-        @deprecated("ActorContext.requeue()", since="0.2.0", advice="use context.stash() and context.unstash_all()")
-        def requeue(self, messages: Sequence[Any]) -> None:
-            if self.mailbox.closed:
-                for message in messages:
-                    self.self_ref.tell(message)
-            else:
-                self.mailbox.items.extendleft(reversed(messages))
-                self.mailbox.wake()

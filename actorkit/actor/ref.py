@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from actorkit import logs
 from actorkit._util.coroutine_like import looks_async
-from actorkit._util.deprecation import RemovedAttribute
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
-from actorkit.actor.effects import tell_when_durable
 from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
 from actorkit.ids import ActorPath
@@ -26,8 +24,7 @@ class ActorRef(Generic[M]):
     It stays valid across restarts, but does not reach another actor that is later spawned under the same path. Use it
     on the actor's event loop; elsewhere its methods raise `RuntimeError`.
 
-    In an entity's command or query, `ask` raises `RuntimeError`. `tell` and `send` are deprecated there, and deliver
-    the message once the reply is durable.
+    In an entity's command or query, its methods raise `RuntimeError` too.
     """
 
     __slots__ = ("mailbox", "path")
@@ -50,8 +47,7 @@ class ActorRef(Generic[M]):
             Overloaded: The mailbox is full.
         """
         if logs.here.decision is not None:
-            tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
-            return
+            raise _too_early(self.path)
         mailbox = self.mailbox
         if get_ident() != mailbox.thread:
             # Comparing threads is enough, and cheaper than asking for the running loop, which takes a system call.
@@ -79,8 +75,7 @@ class ActorRef(Generic[M]):
             ActorStopped: The actor has stopped. The message becomes a dead letter.
         """
         if logs.here.decision is not None:
-            held: Coroutine[Any, Any, None] = tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
-            return held
+            raise _too_early(self.path)
         return self.mailbox.put_in_line(message, deadline_s)
 
     def ask(self, message: M, *, deadline_s: float = 5.0) -> asyncio.Future[Any]:
@@ -122,9 +117,6 @@ class ActorRef(Generic[M]):
 
     def __repr__(self) -> str:
         return f"<ActorRef {self.path}>"
-
-    if not TYPE_CHECKING:
-        cell = RemovedAttribute(since="0.1.1", advice="use the reference's tell(), send() and ask()")
 
 
 def _too_early(path: str) -> RuntimeError:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from actorkit import logs
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
-from actorkit._util.deprecation import RemovedAttribute, deprecated
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.cell import ActorServices, Cell
@@ -49,7 +48,7 @@ class ActorRuntime:
         self.dead_letters = DeadLetters(settings.dead_letters_kept)
         # Actors get the context variables of the runtime's creator, not those of the caller of spawn.
         self._services = ActorServices(
-            loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context(), self
+            loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context()
         )
         self._guardian: Cell | None = None
         """The root actor. It is created with the first actor, so a system without actors has no task for it."""
@@ -127,26 +126,3 @@ class ActorRuntime:
         _, late = await asyncio.wait([cell.task for cell in cells], timeout=_CANCEL_GRACE_S)
         for task in late:
             log.error("an actor ignores its cancellation, or waits for one that does", actor=task.get_name())
-
-    if not TYPE_CHECKING:
-        forget = variables = RemovedAttribute(since="0.1.1", advice="use spawn() and stop()")
-
-        @property
-        @deprecated("ActorRuntime.clock", since="0.2.0", advice="use context.clock")
-        def clock(self) -> Clock:
-            return self._services.clock
-
-        @property
-        @deprecated("ActorRuntime.randomness", since="0.2.0", advice="use context.randomness")
-        def randomness(self) -> Randomness:
-            return self._services.randomness
-
-        @property
-        @deprecated("ActorRuntime.loop", since="0.2.0", advice="use ActorSystem.loop")
-        def loop(self) -> asyncio.AbstractEventLoop:
-            return self._services.loop
-
-        @property
-        @deprecated("ActorRuntime.settings", since="0.2.0", advice="use ActorSystem.settings.actors")
-        def settings(self) -> ActorSettings:
-            return self._services.settings

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, final
+from typing import Any, final
 
-from actorkit._util.deprecation import RemovedAttribute, deprecated
 from actorkit.errors import Overloaded
 
 
@@ -136,13 +135,3 @@ class Timers:
         if not timer.waiting:
             timer.waiting = True
             self._put(timer)
-
-    if not TYPE_CHECKING:
-        is_stale = take = RemovedAttribute(since="0.1.1", advice="use is_active()")
-
-        @deprecated("len(timers)", since="0.2.0", advice="use timers.is_active(name)")
-        def __len__(self) -> int:
-            return len(self._active)
-
-        def __bool__(self) -> bool:
-            return True  # without this, a truth test would call the deprecated __len__

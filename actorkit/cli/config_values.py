@@ -15,7 +15,6 @@ from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_orig
 
 import msgspec
 
-from actorkit._retired_settings import retired_defaults
 from actorkit.cli.config_file import ConfigError, Given, Key
 from actorkit.errors import ConfigurationError
 
@@ -144,10 +143,9 @@ def _is_group(value: object) -> bool:
 
 @cache
 def _annotations(cls: type[Any]) -> dict[str, Any]:
-    """Return the annotation of each field that is not retired."""
+    """Return the annotation of each field."""
     if issubclass(cls, msgspec.Struct):
-        retired = retired_defaults(cls)
-        return {each.name: each.type for each in msgspec.structs.fields(cls) if each.name not in retired}
+        return {each.name: each.type for each in msgspec.structs.fields(cls)}
     hints = get_type_hints(cls)
     return {each.name: hints[each.name] for each in dataclasses.fields(cls)}
 

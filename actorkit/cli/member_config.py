@@ -41,7 +41,6 @@ _OTHER_VARIABLES: Final = frozenset(
         "NODES",
         "OPERATOR",
         "SLOT",
-        "TOKEN_FILE",
         "VAULT",
     )
 )

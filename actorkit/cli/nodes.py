@@ -15,7 +15,6 @@ from rich.live import Live
 from rich.table import Table
 
 from actorkit._util.terminal import printable_json
-from actorkit.cli._compat import also_by_address, drain_at, members_at, shards_at
 from actorkit.cli.opened import (
     as_json,
     journal_option,
@@ -36,7 +35,6 @@ _POLL_S = 0.2
 _START_IT = "Start it with --operations, ACTORKIT_OPERATIONS or operations="
 
 
-@also_by_address(members_at, "as_json")
 @click.command()
 @journal_option
 @as_json
@@ -57,7 +55,6 @@ def members(journal: str, as_json: bool) -> None:
     with_journal(journal, show)
 
 
-@also_by_address(shards_at, "as_json", "every")
 @click.command()
 @journal_option
 @as_json
@@ -80,7 +77,6 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
     with_listing(journal, show)
 
 
-@also_by_address(drain_at, "wait", "within_s")
 @click.command()
 @click.argument("node")
 @journal_option

@@ -41,7 +41,6 @@ from actorkit.workflow.model.state import OPEN_PHASES, Phase
 from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
 
 _SHOWN_MAX: Final = 1_000
-_OLDER_MAX_H: Final = 24 * 365 * 50
 _ACTIONS_SHOWN_MAX: Final = 50
 _PROGRESS_MIN_RUNS: Final = 200
 _PROGRESS_MAX_RUNS: Final = 5_000
@@ -92,7 +91,6 @@ class _Filter(NamedTuple):
 @click.option("--fork-of", metavar="RUN", help="Select the forks of this run.")
 @click.option("--since", type=Duration(), help="Select runs that started at most this long ago: 90s, 2h, 30d.")
 @click.option("--older-than", type=Duration(), help="Select runs that started at least this long ago: 90s, 12h, 30d.")
-@click.option("--older", type=float, metavar="HOURS", hidden=True, help="Deprecated: use --older-than.")
 @as_json
 @click.pass_context
 def runs(
@@ -109,7 +107,6 @@ def runs(
     fork_of: str | None,
     since: timedelta | None,
     older_than: timedelta | None,
-    older: float | None,
     as_json: bool,
 ) -> None:
     """List and manage workflow runs.
@@ -119,14 +116,8 @@ def runs(
     The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. All but
     `show` need a running node. They store USER@HOST, or ACTORKIT_OPERATOR, as the operator's name.
     """
-    if older is not None and not 0 <= older <= _OLDER_MAX_H:
-        raise click.BadParameter(f"Give a number of hours from 0 to {_OLDER_MAX_H:,}.", param_hint="--older")
-    if older_than is not None:
-        if older is not None:
-            raise click.UsageError("--older is the former spelling of --older-than. Give only --older-than.")
-        older = older_than / timedelta(hours=1)
     phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
-    before = None if older is None else datetime.now(UTC) - timedelta(hours=older)
+    before = None if older_than is None else datetime.now(UTC) - older_than
     attributes = {name: value for name, equals, value in (pair.partition("=") for pair in pairs) if name and equals}
     if len(attributes) < len(pairs):
         raise click.BadParameter("Give NAME=VALUE, as in customer=acme, and each name once.", param_hint="--attribute")

@@ -9,26 +9,9 @@ Start reading at ``membership``, which explains the protocol.
 - ``settings``: ``ClusterSettings``.
 """
 
-from typing import TYPE_CHECKING
-
-from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
-from actorkit.cluster.retired import DEPRECATED_EVENTS, MEMBERSHIP_ADVICE
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 
 __all__ = ["Cluster", "ClusterSettings", "Member", "NodeId", "Status"]
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(
-        __name__,
-        {
-            **DEPRECATED_EVENTS,
-            "Reachability": DeprecatedName("actorkit.cluster.retired:Reachability", "0.2.0", "use Member.reachable"),
-            **dict.fromkeys(
-                ("DowningLease", "JournalDowningLease", "MESSAGES", "Messenger", "Sender"),
-                RemovedName("0.1.1", MEMBERSHIP_ADVICE),
-            ),
-        },
-    )

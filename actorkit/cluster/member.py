@@ -4,20 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from enum import Enum, IntEnum
-from typing import TYPE_CHECKING
 
 import msgspec
 
-from actorkit._util.deprecation import (
-    DeprecatedConstant,
-    DeprecatedName,
-    RemovedAttribute,
-    RemovedName,
-    deprecated,
-    deprecated_names,
-)
-from actorkit.cluster.retired import GONE_ADVICE, MEMBERSHIP_ADVICE, ROLES_LABEL, FinalStatus
-from actorkit.cluster.retired import Reachability as _Reachability
 from actorkit.ids import NodeId
 
 
@@ -30,15 +19,6 @@ class Status(IntEnum):
     """The member has reached all other members, and may own shards."""
     LEAVING = 2
     """The member is handing off its shards, and will stop."""
-
-    if not TYPE_CHECKING:
-        LEFT = DeprecatedConstant("Status.LEFT", FinalStatus.LEFT, since="0.2.0", advice=GONE_ADVICE)
-        DOWN = DeprecatedConstant("Status.DOWN", FinalStatus.DOWN, since="0.2.0", advice=GONE_ADVICE)
-
-        @property
-        @deprecated("Status.gone", since="0.2.0", advice=GONE_ADVICE)
-        def gone(self) -> bool:
-            return False
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -77,31 +57,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
             state += ", unreachable"
         return f"{self.node} at {self.address or 'no address'} ({state})"
 
-    if not TYPE_CHECKING:
-        accusers = gone_s = store = version = RemovedAttribute(
-            since="0.1.1", advice="use Member.status and Member.reachable"
-        )
-
-        @property
-        @deprecated("Member.gone", since="0.2.0", advice=GONE_ADVICE)
-        def gone(self) -> bool:
-            return isinstance(self.status, FinalStatus)
-
-        @property
-        @deprecated("Member.roles", since="0.2.0", advice="use Member.labels")
-        def roles(self) -> tuple[str, ...]:
-            return tuple(filter(None, self.labels.get(ROLES_LABEL, "").split(",")))
-
-        @property
-        @deprecated("Member.weight", since="0.2.0", advice="all owning nodes have the same weight; use Member.owns")
-        def weight(self) -> float:
-            return float(self.owns)
-
-        @property
-        @deprecated("Member.reachability", since="0.2.0", advice="use Member.reachable")
-        def reachability(self) -> _Reachability:
-            return _Reachability.REACHABLE if self.reachable else _Reachability.UNREACHABLE
-
 
 class MemberChange(Enum):
     """The kinds of change to a member, as one node sees it."""
@@ -135,16 +90,3 @@ def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple
             yield change, member
     for old in known.values():
         yield MemberChange.GONE, old
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(
-        __name__,
-        {
-            "Reachability": DeprecatedName("actorkit.cluster.retired:Reachability", "0.2.0", "use Member.reachable"),
-            **dict.fromkeys(
-                ("ACCUSERS_MAX", "Change", "TRANSITIONS", "after", "merge", "objection", "of_another_store"),
-                RemovedName("0.1.1", MEMBERSHIP_ADVICE),
-            ),
-        },
-    )

@@ -30,9 +30,8 @@ Every append carries the shard's epoch. The transaction that would store the app
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
-from actorkit._util.deprecation import RemovedName, deprecated_names
 from actorkit.journal.parts import Appender, Features, Inbox, Leases, Log, Maintenance, Runs, Snapshots
 from actorkit.journal.records import (
     ANY,
@@ -287,10 +286,3 @@ class KeptStore(Maintenance, Store, Protocol):
 @runtime_checkable
 class InboxStore(Store, Inbox, Protocol):
     """A store with an inbox, into which other programs insert commands beside rows of their own."""
-
-
-if not TYPE_CHECKING:
-    _INSTEAD = "implement actorkit.journal.protocols.Store, and test it with actorkit.testing.journal_spec"
-    __getattr__ = deprecated_names(
-        __name__, dict.fromkeys(("CursorStore", "LeaseStore"), RemovedName("0.1.1", _INSTEAD))
-    )

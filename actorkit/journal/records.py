@@ -8,11 +8,10 @@ another, to *settle* is to acknowledge, a *refused* call is a rejected one, and 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from actorkit._util.deprecation import RemovedAttribute
 from actorkit.errors import JournalCorrupt
 
 # ------------------------------------------------------------------------------------------------------------ the store
@@ -645,11 +644,6 @@ class ShardStatus(msgspec.Struct, frozen=True, gc=False):
     owner: str
     epoch: int
     head: int
-
-    if not TYPE_CHECKING:
-        remaining_s = RemovedAttribute(
-            since="0.1.1", advice="a shard stays with its owner for as long as that is in ActorSystem.members"
-        )
 
 
 class StandbyState(NamedTuple):

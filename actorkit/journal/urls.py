@@ -15,7 +15,6 @@ from __future__ import annotations
 from urllib.parse import unquote, urlsplit
 
 from actorkit._postgres.dsn import postgres_body
-from actorkit._util.deprecation import NOT_PASSED, warn_if_passed
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.stray_text import tidied
@@ -29,13 +28,12 @@ __all__ = ["journal_from_url", "redact"]
 _VALID_URLS = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or postgresql://host/database."
 
 
-def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
+def journal_from_url(url: str) -> Store:
     """Create the store for a journal URL, without opening it.
 
     Args:
         url: A ``memory://``, ``sqlite://`` or ``postgresql://`` URL, or a libpq connection string. White space and
             quotes around it are ignored.
-        clock: Deprecated, and ignored.
 
     Returns:
         The store.
@@ -44,7 +42,6 @@ def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
         ConfigurationError: The URL is invalid, its driver is not installed, or it names a new file with a
             placeholder such as ``${NAME}``.
     """
-    warn_if_passed(clock, "journal_from_url(clock=...)", since="0.2.0", advice="a journal reads no clock, so remove it")
     if postgres_body(url) is not None:
         return _postgres(url)
     # No message quotes the text, which may be a secret in another form.

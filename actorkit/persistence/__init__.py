@@ -10,7 +10,7 @@ The API, which ``actorkit`` exports:
 - ``state_actor``: ``StateActor``, which stores only its latest state, with ``state_records`` and ``newer_fields``.
 - ``commands``: ``@command``, ``@query`` and references. ``events``: ``Event``. ``state``: ``State`` and ``@applies``.
 - ``published``, ``indexes``: values for the read model. ``history``: past states and events. ``settings``: the limits.
-- ``deprecated_context``, ``deprecated_declarations``: the API of earlier releases.
+- ``stored_timers``: fires the repeating timers that earlier releases have stored.
 
 What that API is built on:
 

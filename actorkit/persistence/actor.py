@@ -17,7 +17,6 @@ from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.context import EntityContext
 from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
-from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
 from actorkit.persistence.extension.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 from actorkit.persistence.reminders import AHEAD_UTC, due_time_us, set_reminder
@@ -68,8 +67,6 @@ class PersistentActor(Generic[S, E]):
     """True for the built-in entity of a workflow run."""
     __housekeeping__: ClassVar[tuple[str, ...]] = ()
     """For built-in entities: handlers that actorkit keeps calling by itself. They get no spans, and are not counted."""
-    __hides__: ClassVar[frozenset[str]] = frozenset()
-    """The members of this class that a subclass defines again, as release 0.1.0 allowed."""
     __redefines__: ClassVar[frozenset[str]] = frozenset()
     """The members of this class that one of actorkit's own base classes defines again. It is not inherited."""
     __keep__: ClassVar[timedelta | None] = None
@@ -112,7 +109,7 @@ class PersistentActor(Generic[S, E]):
             cls.__keep__ = None
             cls.__keeps_deletion__ = False
         for member in list(vars(cls)):
-            if member in _OWN_NAMES and member not in vars(cls).get("__redefines__", ()) and not may_hide(cls, member):
+            if member in _OWN_NAMES and member not in vars(cls).get("__redefines__", ()):
                 raise DeclarationError(
                     f"{cls.__qualname__}.{member} would hide the PersistentActor attribute of the same name. Rename it."
                 )

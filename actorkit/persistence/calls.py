@@ -16,7 +16,6 @@ from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, Type
 
 from actorkit._util.coroutine_like import CoroutineLike
 from actorkit._util.deadlines import Bucket
-from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit._util.version import is_compiled
 from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
@@ -414,10 +413,3 @@ def _after_others(future: Any) -> Generator[Any, Any, Any]:
 def _awaited_before(name: str) -> Generator[Any, Any, Any]:
     raise RuntimeError(f"This call of {name} was already awaited. Call the method again to make a new call.")
     yield
-
-
-_USE_A_REFERENCE: Final = "call the handler on a reference from ActorSystem.get()"
-# This form hides the function from type checkers. mypyc would drop code under `if not TYPE_CHECKING`.
-globals()["__getattr__"] = deprecated_names(
-    __name__, {"Message": DeprecatedName("actorkit._compat.system:Message", "0.2.0", _USE_A_REFERENCE)}
-)

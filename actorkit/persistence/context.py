@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -14,16 +14,8 @@ from actorkit._util.unix_time import from_unix_us
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.reminders import AHEAD_UTC, MARK_US
 
-if TYPE_CHECKING:
 
-    class DeprecatedContext:
-        """Type checkers and editors do not see the deprecated members, which work at run time."""
-
-else:
-    from actorkit.persistence.deprecated_context import DeprecatedContext
-
-
-class EntityContext(msgspec.Struct, DeprecatedContext, eq=False):
+class EntityContext(msgspec.Struct, eq=False):
     """The time, new ids, the logger and the caller's data for the call that a handler is running."""
 
     _decision: Decision

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from actorkit._retired_settings import RetiredReadModelSettings
+from actorkit._util.numeric_settings import NumericSettings
 
 
-class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
+class ReadModelSettings(NumericSettings, frozen=True, kw_only=True):
     """Settings for replicating published values to all nodes of a cluster."""
 
     flush_s: float = 0.01

@@ -102,7 +102,6 @@ class ShardedActor(_Typed[S]):
         "be awaited by a workflow function. Call a subclass of ShardedActor through system.get(...): from a @step, a "
         "request handler or another ShardedActor."
     )
-    __hides__: ClassVar[frozenset[str]] = frozenset()
     __state_actor__: ClassVar[Any] = None
     """The entity class that stores the state, if the class has one."""
     __activation__: Activation

@@ -14,12 +14,8 @@ The subpackages are `simulation` (deterministic simulation), `checkers` (checks 
 (tests for authors of journal stores, which need pytest-asyncio).
 """
 
-from typing import TYPE_CHECKING
-
-from actorkit._util.deprecation import deprecated_names
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
 from actorkit.testing.fakes import faked
-from actorkit.testing.given import OLD_NAMES as _OLD_NAMES
 from actorkit.testing.given import Given, Then, given
 from actorkit.testing.golden import golden_events
 from actorkit.testing.hosting import hosted
@@ -50,7 +46,3 @@ __all__ = [
     "replayed_everywhere",
     "to",
 ]
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(__name__, _OLD_NAMES)

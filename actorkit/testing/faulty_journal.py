@@ -16,9 +16,8 @@ import asyncio
 import enum
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.engine.checks import with_joined
 from actorkit.journal.protocols import (
@@ -193,7 +192,3 @@ class FaultyJournal(ForwardingStore):
                     raise error
             return None
         return await super()._forward(method, *args, **options)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(__name__, {"Fault": DeprecatedName(f"{__name__}:BatchFault", "0.2.0")})

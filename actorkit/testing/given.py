@@ -15,12 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
-from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
-from actorkit._util.deprecation import DeprecatedName, RemovedAttribute, RemovedName, deprecated, deprecated_names
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Settlement, StoredEvent
@@ -46,16 +44,6 @@ E = TypeVar("E", bound=Event)
 E_co = TypeVar("E_co", bound=Event, covariant=True)
 R = TypeVar("R")
 T = TypeVar("T")
-
-_INSTEAD_OF_CALLING = (
-    "entities do not wait for each other; send the call with self.send(...), and expect it with "
-    ".sends(to(Other, id).command(...))"
-)
-OLD_NAMES: dict[str, DeprecatedName | RemovedName] = {
-    "Outcome": DeprecatedName("actorkit.testing:Then", "0.2.0"),
-    "Calling": RemovedName("0.1.1", _INSTEAD_OF_CALLING),
-}
-"""The names of 0.1.0 that both this module and ``actorkit.testing`` had."""
 
 
 class Declares(Protocol[A_co, S_co, E_co]):
@@ -140,23 +128,6 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
         setting, reminder = self.setting.due(name)
         return Then(setting, reminder.call, reminder.settles)
 
-    if not TYPE_CHECKING:
-
-        @deprecated("starts_timer()", since="0.2.0", advice="use reminds(name, after=timedelta(...))")
-        def starts_timer(self, name: str, after_s: float) -> Self:
-            __tracebackhide__ = True
-            return self.reminds(name, after=timedelta(seconds=after_s))
-
-        @deprecated("cancels_timer()", since="0.2.0", advice="use forgets(name)")
-        def cancels_timer(self, name: str) -> Self:
-            __tracebackhide__ = True
-            return self.forgets(name)
-
-        @deprecated("and_when_timer()", since="0.2.0", advice="use and_when_due(name)")
-        def and_when_timer(self, name: str) -> Then[A, S, E, Any]:
-            __tracebackhide__ = True
-            return self.and_when_due(name)
-
 
 @overload
 def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]: ...
@@ -215,7 +186,3 @@ def _records_of(entity_type: EntityType, given: Sequence[object]) -> list[NewEve
         payload, _ = entity_type.codec.encode(event)
         records.append(NewEvent(event.event_name, event.event_version, payload))
     return records
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(__name__, OLD_NAMES)

@@ -91,7 +91,6 @@ class ActorSystems:
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
         tasks: TaskFunctions = (),
-        singletons: Sequence[type[Any]] = (),
     ) -> ActorSystem:
         """Starts a system, which is stopped when the test ends.
 
@@ -103,7 +102,6 @@ class ActorSystems:
             dependencies: Overrides for the dependencies of steps, such as `[http.override(client)]`.
             schedules: As for `ActorSystem`.
             tasks: As for `ActorSystem`.
-            singletons: Deprecated since 0.2.0, as for `ActorSystem`.
 
         Returns:
             The started system.
@@ -122,7 +120,6 @@ class ActorSystems:
             randomness=SeededRandomness(stream(self.seed, f"system-{number}")),
             operations="",
             on_fatal=self._failures.append,
-            singletons=singletons,
         )
         await system.start()
         self._systems.append(system)

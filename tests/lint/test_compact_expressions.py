@@ -22,7 +22,6 @@ pytestmark = pytest.mark.thorough
 
 COUNTS_MAX = {
     "actorkit": 53,
-    "actorkit/_compat": 10,
     "actorkit/_postgres": 64,
     "actorkit/_util": 28,
     "actorkit/actor": 14,

@@ -10,9 +10,8 @@ import sqlite3
 from collections.abc import Awaitable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
-from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
@@ -69,11 +68,7 @@ class SqliteJournal(ComposedStore):
         file: str | Path,
         *,
         settings: SqliteSettings = SqliteSettings(),  # noqa: B008 - frozen
-        clock: object = NOT_PASSED,
     ) -> None:
-        warn_if_passed(
-            clock, "SqliteJournal(clock=...)", since="0.2.0", advice="a journal reads no clock, so remove it"
-        )
         self._file = Path(file).absolute()
         self._settings = settings
         self.capabilities = Capabilities(
@@ -246,8 +241,3 @@ class SqliteJournal(ComposedStore):
 
     async def clear_rows(self) -> None:
         await SqliteRows(self._database).clear_rows()
-
-    if not TYPE_CHECKING:
-        claim = identity = load_cursor = renew = save_cursor = RemovedAttribute(
-            since="0.1.1", advice="nodes hold membership leases instead, and actorkit.projection keeps its own cursors"
-        )

@@ -54,7 +54,7 @@ class Answer:
     attachments: Sequence[Attachment] = ()
     """The append's attachments: data other than events, messages and reminders, such as a workflow run's table row."""
     effects: Sequence[Callable[[], None]] = ()
-    """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
+    """Functions that run when the reply is sent."""
     reads: int = 0
     """``ShardOwnership.reads`` when the answer was queued."""
     is_watched: bool = False

@@ -13,7 +13,6 @@ from typing import Any, Final, Literal
 import msgspec
 from pydantic import AfterValidator, BeforeValidator, Field, SkipValidation, WrapValidator
 
-from actorkit._util.deprecation import warn_deprecated
 from actorkit.serialization.adapters.description import (
     Description,
     adapter_of,
@@ -23,9 +22,8 @@ from actorkit.serialization.adapters.description import (
     not_required,
 )
 from actorkit.serialization.adapters.objects import ForObjects
-from actorkit.serialization.metadata import Node, is_record, reachable_from, reads_raw_input, validates_itself
-from actorkit.serialization.model_types import is_model, storable
-from actorkit.serialization.models import validated
+from actorkit.serialization.metadata import Node, is_record, reachable_from, reads_raw_input
+from actorkit.serialization.model_types import is_model
 
 _literal: Final[Any] = Literal
 _Handler = Callable[[Any], Any]
@@ -72,37 +70,6 @@ class ForJson(Description):
     def ignores(self, item: Any) -> bool:
         # JSON that is not read as its type could not be stored.
         return item is SkipValidation or item.__class__ is SkipValidation
-
-    def around_function(self, node: Node, item: Any) -> Callable[..., Any] | None:
-        if isinstance(item, AfterValidator):
-            return None
-        if any(validates_itself(part.origin) and not is_model(part.origin) for part in reachable_from(node)):
-            return None  # ``_typed`` would build such a dataclass without its checks.
-
-        def validate(given: Any, *rest: Any) -> Any:
-            try:
-                return item.func(given, *rest)
-            except (AttributeError, TypeError, LookupError):
-                # Release 0.5.0 has promised every validator a value of the declared type.
-                typed = self._typed(node.arguments[0], given)
-                if repr(typed) == repr(given):
-                    raise
-            result = item.func(typed, *rest)
-            what = f"Expecting a typed value in the {item.__class__.__name__} of {node.where}"
-            warn_deprecated(what, since="0.7.0", advice="use an AfterValidator, or accept the raw JSON value")
-            return result
-
-        return validate
-
-    def _typed(self, node: Node, given: Any) -> Any:
-        """Read raw input as its type. The checks inside it are left to Pydantic, so that they run once."""
-        if self._has_exact_decimals and given.__class__ is float:
-            given = msgspec.Raw(str(_exact_decimal(given)))
-        text = msgspec.json.encode(given)
-        try:
-            return msgspec.json.decode(text, type=storable(node.declared), strict=False, dec_hook=validated)
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error)) from None
 
     def key(self, node: Node, rewritten: Any) -> Any:
         if node.origin is Literal or isinstance(node.origin, EnumMeta):

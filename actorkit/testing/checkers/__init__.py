@@ -20,9 +20,6 @@ instead of raising them. The letters name the invariants in ``docs/explanation/v
 ``python -m actorkit.testing.checkers history.jsonl --model package.module:Model`` checks a recorded history.
 """
 
-from typing import TYPE_CHECKING
-
-from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.testing.checkers.bounds import Reading, check_limits
 from actorkit.testing.checkers.contents import Contents, read_contents
 from actorkit.testing.checkers.history import History, HistoryError, Operation, Outcome, Recorder, Violation
@@ -61,9 +58,3 @@ __all__ = [
     "read_published",
     "render",
 ]
-
-
-if not TYPE_CHECKING:
-    __getattr__ = deprecated_names(
-        __name__, {"check_growth": DeprecatedName(f"{__name__}.bounds:check_growth", "0.2.0", "use check_limits")}
-    )

@@ -13,11 +13,10 @@ from __future__ import annotations
 import enum
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias, cast
+from typing import Annotated, Any, Final, TypeAlias, cast
 
 import msgspec
 
-from actorkit._util.deprecation import deprecated
 from actorkit.errors import Overloaded, Rejected, Unavailable
 
 _FORMAT: Final = 1
@@ -186,22 +185,6 @@ class History(msgspec.Struct, frozen=True):
             seen.add(operation.number)
             operations.append(operation)
         return cls(tuple(operations), header.seed, header.ran)
-
-    if not TYPE_CHECKING:
-
-        @classmethod
-        @deprecated("History.merged()", since="0.2.0", advice="record all clients with one Recorder")
-        def merged(cls, histories: Sequence[History]) -> History:
-            """Operations within the same microsecond count as concurrent."""
-            replace = msgspec.structs.replace
-            operations = [
-                replace(operation, invoked_order=0, completed_order=0)
-                for history in histories
-                for operation in history.operations
-            ]
-            operations.sort(key=lambda each: (each.invoked_us, each.client, each.number))
-            numbered = tuple(replace(each, number=number) for number, each in enumerate(operations, 1))
-            return History(numbered, None, "; ".join(history.ran for history in histories if history.ran))
 
 
 def _without_mark(line: str | bytes) -> str | bytes:
