@@ -20,9 +20,9 @@ import actorkit
 from actorkit import ActorSystem, IdempotencyKeyReused, Rejected
 from actorkit.errors import Unavailable
 from examples.capacity_service.answers import ReserveAnswer
-from examples.capacity_service.compatibility.pool import repeat_move
 from examples.capacity_service.domain import PlanNeeded
 from examples.capacity_service.entity import Pool
+from examples.capacity_service.former_moves import repeat_move
 
 __all__ = ["Changed", "change_reservation", "is_from_target"]
 

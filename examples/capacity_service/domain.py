@@ -11,7 +11,7 @@ reservation is remembered beyond that time, because the booking goes on.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import asdict, replace
@@ -19,7 +19,6 @@ from msgspec.structs import asdict, replace
 from actorkit import Event, State, added, applies
 from actorkit.errors import Rejected
 from examples.capacity_service.answers import Status
-from examples.capacity_service.compatibility.paths import former_names
 from examples.capacity_service.ids import ID_WORDS, full_id, is_id
 
 __all__ = [
@@ -779,7 +778,3 @@ def _next_to_forget(state: PoolState, forget_before_us: int) -> int:
     if last >= len(state.released):
         return forget_before_us
     return min(forget_before_us, state.released[last][0] + 1)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
@@ -21,9 +21,8 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     time_text,
 )
-from examples.capacity_service.compatibility.paths import former_names
-from examples.capacity_service.compatibility.pool import FormerCommands
 from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange, PoolEvent, PoolState
+from examples.capacity_service.former_moves import FormerCommands
 from examples.capacity_service.ids import full_id, made_part
 
 __all__ = ["Pool", "PoolSettings", "describe"]
@@ -307,7 +306,6 @@ class Pool(FormerCommands, PersistentActor[PoolState, PoolEvent], name="pool"):
         )
 
     def _record(self, event: PoolEvent | None) -> None:
-        self._end_dry_run()
         if event is not None:
             self.emit(event)
 
@@ -337,7 +335,3 @@ def describe(pool_id: str, state: PoolState, now: datetime | None = None) -> Poo
         closed=domain.is_closed(state, now) or UNSET,
         closes_at=state.closes_at or UNSET,
     )
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__)

@@ -141,10 +141,9 @@ async def test_404_405_and_413_say_what_to_do(service):
 @pytest.mark.thorough
 async def test_each_role_reaches_only_its_routes(tmp_path):
     (tmp_path / "tokens").write_bytes(b"\xef\xbb\xbf# shop\r\nadmin\r\n\r\nfront\tsell \r\nsearch  read\r\n")
-    (tmp_path / "operators").write_text("front sell\n")
-    node = settings(tmp_path, http_tokens=tmp_path / "tokens", operator_tokens=tmp_path / "operators")
+    node = settings(tmp_path, http_tokens=tmp_path / "tokens")
     routes = {(method, path) for path, methods in DOCUMENT["paths"].items() for method in methods}
-    routes |= {("head", "/rpc/availability/changes"), ("get", "/page/state"), ("get", "/cluster/members")}
+    routes |= {("head", "/rpc/availability/changes"), ("get", "/page/state")}
     async with serving(node) as service, aiohttp.ClientSession(service.base) as session:
 
         async def forbidden(token):
@@ -162,8 +161,6 @@ async def test_each_role_reaches_only_its_routes(tmp_path):
         allowed = {path for _, path in routes} - await forbidden("search")
         reads = {"/rpc/availability", "/rpc/availability/changes", "/rpc/pools/{pool_id}"}
         assert allowed == reads | {"/health/live", "/health/ready"}
-        async with session.post("/cluster/drain", headers={"Authorization": "Bearer front"}) as response:
-            assert response.status == 401
 
 
 @pytest.mark.parametrize("text", ["s3cret write", "s3cret read sell", "s3cret read\ns3cret", "read s3cret"])

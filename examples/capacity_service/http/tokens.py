@@ -116,11 +116,6 @@ class BearerTokens:
                 raise ValueError(f"token {number} has another role on an earlier line: remove one of them")
         return cls(roles, roles)
 
-    def __or__(self, other: BearerTokens) -> BearerTokens:
-        both = BearerTokens(())
-        both._roles = other._roles | self._roles
-        return both
-
     def role(self, authorization: str) -> str | None:
         """Return the role of the token in an ``Authorization``: empty if it has none, and ``None`` if it is unknown."""
         scheme, _, token = authorization.partition(" ")

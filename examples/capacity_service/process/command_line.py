@@ -34,7 +34,6 @@ from actorkit.cli.node_options import (
 from actorkit.cli.node_options import env_option as option
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
-from examples.capacity_service.compatibility.routes import warn
 from examples.capacity_service.options import Seconds
 from examples.capacity_service.process.local_cluster import run_local_cluster
 from examples.capacity_service.process.node import CannotStart, Node, run_until_signal
@@ -120,18 +119,8 @@ def _checked_name(name: str | None) -> str:
     help="Whether the operations port serves the web console at /console.",
 )
 @member_options
-@option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
-@option("--secret-file", hidden=True, help="Deprecated and ignored.")
-@option(
-    "--operator-tokens",
-    type=click.Path(dir_okay=False, path_type=Path),
-    hidden=True,
-    help="Deprecated: a file with the bearer tokens for POST /cluster/drain.",
-)
 @click.pass_obj
-def node(
-    program: Program | None, /, seeds: object, secret_file: str | None, log_level: str, check: bool, **options: Any
-) -> None:
+def node(program: Program | None, /, log_level: str, check: bool, **options: Any) -> None:
     """Run one node until SIGTERM or SIGINT.
 
     On a signal the node hands off its shards and exits with status 0. A second signal stops it at once. Options and
@@ -141,12 +130,6 @@ def node(
     early = io.StringIO()
     logs.configure(json=not sys.stderr.isatty(), level=log_level, stream=early)
     settings = _node_settings(options, program or IN_A_CLONE)
-    if seeds is not None:
-        warn("--seeds", "it is ignored, because nodes find each other through --journal")
-    if secret_file is not None:
-        warn("--secret-file", "it is ignored, because the journal holds the cluster's secret")
-    if settings.operator_tokens is not None:
-        warn("--operator-tokens", "use actorkit drain NAME --journal URL")
     if check:
         _check(settings)
         click.echo(early.getvalue(), err=True, nl=False)

@@ -18,7 +18,6 @@ from actorkit import ActorSystem
 from actorkit.cli.node_options import shown
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
-from examples.capacity_service.compatibility.routes import add_routes
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.page import PROGRAM
 from examples.capacity_service.http.routes import Stage, application
@@ -54,15 +53,13 @@ class Node:
         self.system = _system(settings, self._labels)
         self.leave_requested = asyncio.Event()
         """Set by a signal or by an operator. The caller of ``start`` then stops the node."""
-        clients, operators = _tokens(settings.http_tokens), _tokens(settings.operator_tokens)
         app = application(
             self.system,
             deadline_s=settings.request_deadline_s,
-            tokens=clients | operators if clients and operators else clients,
+            tokens=_tokens(settings.http_tokens),
             stage=lambda: self.stage,
         )
         app[PROGRAM] = settings.program
-        add_routes(app, self.system, operators=operators, leave=self.leave_requested.set)
         # A request that outlasts its deadline is a defect, so the shutdown cancels it.
         self._runner = web.AppRunner(
             app,

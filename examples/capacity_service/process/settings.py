@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from actorkit import SystemSettings
 from actorkit.cli.node_options import host_and_port
 from actorkit.journal.protocols import Store
-from examples.capacity_service.compatibility.paths import former_names
 
 __all__ = ["Address", "NodeSettings"]
 
@@ -50,13 +49,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     system: SystemSettings = SystemSettings()
     member: dict[str, Any] = {}
     """Further arguments of the ``ActorSystem``, such as TLS. They override the addresses above."""
-    operator_tokens: Path | None = None
-    """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
     program: str = "actorkit demo"
     """The command that runs the service on this machine, for the page's hint."""
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__)

@@ -1,27 +1,21 @@
-"""The moves of 0.5.0, which stored idempotency keys cover, and the dry run that nodes of 0.7.0 and 0.8.0 send."""
+"""The moves of 0.5.0, which stored idempotency keys cover."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from datetime import datetime
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-import actorkit
 from actorkit import ActorSystem, PersistentActor, Rejected, command
 from examples.capacity_service.answers import ReleaseAnswer, ReserveAnswer
 from examples.capacity_service.domain import PoolEvent, PoolState, Terms, terms_of_move
 
-__all__ = ["FormerCommands", "OtherTerms", "WouldSucceed", "check_terms", "dry_run", "repeat_move"]
+__all__ = ["FormerCommands", "repeat_move"]
 
 
 class OtherTerms(Rejected, code="other-terms"):
     """A move has stated wrong ``Terms``. The details have the right ones."""
-
-
-class WouldSucceed(Rejected, code="would-succeed", remembered=False):
-    """A dry run has passed all checks."""
 
 
 class FormerCommands(PersistentActor[PoolState, PoolEvent]):
@@ -43,16 +37,6 @@ class FormerCommands(PersistentActor[PoolState, PoolEvent]):
     def move_in(self, terms: Terms) -> ReserveAnswer:
         """The ``arrive`` of release 0.5."""
         return self._grant(terms.quantity, None, terms.expires_at)
-
-    def _end_dry_run(self) -> None:
-        # A node of 0.8.0 tries the holds of its first batch without their keys. Granting them would hold units twice.
-        if self.context.metadata.get("dry_run") == self.entity_id:
-            raise WouldSucceed
-
-
-def dry_run(pool_id: str) -> AbstractContextManager[None]:
-    """Within the block, the pool raises ``WouldSucceed`` in place of a grant, a resize or a change of its members."""
-    return actorkit.context(dry_run=pool_id)
 
 
 def check_terms(state: PoolState, pool_id: str, part: str, quantity: int | None, terms: Terms, now: datetime) -> None:
