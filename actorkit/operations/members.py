@@ -11,7 +11,6 @@ import msgspec
 
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.membership import present_members
-from actorkit.cluster.older import cannot_connect
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import is_any_address
@@ -113,10 +112,7 @@ async def living_members(store: Store) -> list[Member]:
         now = await present_members(store)
         heard = [member for presence, member in now if presence.beats != first.get(presence.member)]
         if len(heard) == len(now) or loop.time() > until_s:
-            # A node that waits to join beside another release does not show that the running nodes are unreachable.
-            is_mixed = any(map(cannot_connect, heard))
-            witnesses = [member for member in heard if not is_mixed or member.status is not Status.JOINING]
-            unreached = {name for member in witnesses for name in member.unreached}
+            unreached = {name for member in heard for name in member.unreached}
             return [
                 msgspec.structs.replace(member, reachable=str(member.node) not in unreached)
                 for member in sorted(heard, key=lambda member: member.node)

@@ -138,23 +138,6 @@ class OperationsPort:
             raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
         return await handler(request)
 
-    def _check_unnamed_drain(self, request: web.Request) -> None:
-        """``actorkit drain`` of 0.2.0 names no node, and drains any node that answers at the address.
-
-        Only its HTTP library tells it from a script that drains the local node on purpose.
-        """
-        if "aiohttp/" not in request.headers.get("User-Agent", ""):
-            return
-        own, address = self._node.node, request.headers.get("Host")
-        for other in members_of(self._node.members).members:
-            if other.operations == address and other.name != own.name:
-                raise Problem(
-                    409,
-                    "ambiguous-node",
-                    f"This is node {own.name}, but node {other.name} also has the address {address}, so nothing was "
-                    "drained. Upgrade the actorkit command, or name the node: POST /nodes/NAME/cluster/drain.",
-                )
-
     # -------------------------------------------------------------------------------------------------------- answers
 
     async def _live(self, _: web.Request) -> web.Response:
@@ -222,8 +205,6 @@ class OperationsPort:
 
     async def _drain(self, request: web.Request) -> web.Response:
         """Hands over the shards and ends the process."""
-        if "node" not in request.match_info:
-            self._check_unnamed_drain(request)
         if self._draining is None:
             self._draining = self._tasks.begin(end_process(self._node.leave, self._owner))
         return _json({"status": "leaving"})

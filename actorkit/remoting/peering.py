@@ -456,7 +456,6 @@ class Peering:
                 self.counters.handshakes_failed += 1
                 write = _log.info
                 if association.refused_for == RefusalReason.VERSION:
-                    # A node of an old release dials again for as long as it runs. The cluster reports it once.
                     write = _log.debug
                 write("remoting.handshake_failed", source=connection.link.source, why=why)
             return

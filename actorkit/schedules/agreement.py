@@ -19,8 +19,6 @@ from actorkit.cluster.member import Member
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.serialization.marks import unmarked
 
-_DIGEST_LABEL: Final = "actorkit.schedules"
-"""A digest of all declarations. Nodes of 0.8.0 and earlier ignore the summary of a member without it."""
 _SUMMARY_LABEL: Final = "actorkit.schedule-plans"
 _JOBS_LABEL: Final = "actorkit.schedule-jobs"
 """A hash of each schedule's workflow and arguments, in the order of the summary."""
@@ -71,8 +69,7 @@ def summary_of(digests: Mapping[str, bytes], *, owns: bool = True) -> Summary:
 
 def labels_of(digests: Mapping[str, bytes]) -> dict[str, str]:
     """The member labels of a node that declares the plans with these digests."""
-    whole = blake2b(msgspec.msgpack.encode(sorted(digests.items())), digest_size=8).hexdigest()
-    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes}
+    return {_SUMMARY_LABEL: summary_of(digests).hashes}
 
 
 def job_labels(plans: Mapping[str, SchedulePlan]) -> dict[str, str]:

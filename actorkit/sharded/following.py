@@ -19,7 +19,6 @@ from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.persistence.update import Update
 from actorkit.remoting.events import Connected, Peer, PeerEvent
-from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharded.counts import Counts
 from actorkit.sharded.feeds import FOLLOW, FeedBroken, FeedJoined, FeedLeft, FeedValue, post
@@ -158,20 +157,9 @@ class Following:
         args = query.handler.name, query.encoded_args, digest, self._remoting.address, seat.number
         call: Call[str] = Call(query.target, query.pid, FOLLOW, args, None, query.deadline_s, query.trace)
         self._joining[seat.number] = seat
-        try:
-            why = await call
-        except Unavailable as error:
-            if self._has_old_owner(query):
-                why = "its owner runs a release of actorkit before 0.8.0. Upgrade all nodes before you follow a query"
-                raise Unavailable(str(query.pid), why) from error
-            raise
+        why = await call
         if why:
             raise Unavailable(str(query.pid), why)
-
-    def _has_old_owner(self, query: Call[Any]) -> bool:
-        address = self._region.shard_of(str(query.pid)).owner
-        peer = self._remoting.connected(address or "")
-        return peer is not None and peer.version < Since.FOLLOWED_QUERIES
 
     async def _back_off(self, failures: int) -> None:
         await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S) * (1 - self._uniform() / 2))

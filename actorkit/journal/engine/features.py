@@ -45,6 +45,8 @@ UNLISTED: Final[tuple[Feature, ...]] = (
 """The features of release 0.3.0, which heartbeats do not list. The triggers contain this list, so it never changes."""
 SUPPORTED: Final = {each: _SUPPORTS.format(each) for each in get_args(Feature) if each not in UNLISTED}
 """The later features, each with its entry in ``Member.supports``. The triggers find an entry among the bytes."""
+_SINCE_0_9: Final[tuple[Feature, ...]] = ("convoys", "compact_transactions")
+"""Each node marks these at its start. The first locks old releases out, and the second tells 0.9.0 to write compactly."""
 _PAIR: Final = b"\x92"
 _OLD_RELEASES: Final[Mapping[bytes, tuple[Feature, ...]]] = {
     b"\x92\x98": (),
@@ -103,6 +105,15 @@ async def check_supported(store: Store) -> None:
             f"The journal uses transactions, but the store {type(store).__name__} lacks the part Promises, so this "
             "node would lose committed events. Add that part to the store, or use a built-in store."
         )
+
+
+async def lock_out_old_releases(store: Store) -> None:
+    """Keep 0.8.0 and earlier releases away from the journal. Raises ``ConfigurationError`` while one of them runs."""
+    if store.capabilities.multi_process:
+        used = await store.features()
+        for feature in _SINCE_0_9:
+            if feature not in used:
+                await store.use_feature(feature)
 
 
 def _misreads(record: bytes, feature: Feature) -> bool:

@@ -52,7 +52,7 @@ LISTS_SKIPPED: Final = "!lists-skipped"
 CODE: Final = "!code:"
 """Among the ``events`` of a version, followed by ``kind:event:hash`` for a handler that has run it."""
 HANDLES: Final = "!handles:"
-"""Among the ``events`` of a sink, followed by an event that it handles, and that releases up to 0.8.0 are to skip."""
+"""Among the ``events`` of a sink, followed by an event that it handles. Only release 0.9.0 writes this."""
 SHOWN_BY_NODE: Final = "!shown-by-node"
 """Among the ``events`` of a version that a node has last switched the views to, rather than a separate process."""
 CURSOR: Final = sa.Table(

@@ -2,9 +2,6 @@
 
 A sink has no versions. Each release delivers the events that it has handlers for, and skips the other events that its
 program declares. Only an event that the program lacks waits, as a dead letter, for the release that has listed it.
-
-Releases up to 0.8.0 make a dead letter of every listed event that they do not handle. So a handler that is added for an
-established event is listed behind the prefix ``HANDLES``, which they ignore.
 """
 
 from __future__ import annotations
@@ -44,11 +41,10 @@ class SinkEvents:
         listed = listed_events(stored)
         missing = self._handled - listed
         unhandled = set[str]() if self._has_started else listed - self._handled
-        established = await _established(store) if missing or unhandled else set[str]()
+        established = await _established(store) if unhandled else set[str]()
         self._has_started = True
-        added = {HANDLES + name if name in established else name for name in missing}
         removed = {name for name in unhandled if name in self._declared or self._is_dropped(name, established)}
-        return added, removed | {HANDLES + name for name in removed}
+        return missing, removed | {HANDLES + name for name in removed}
 
     def _is_dropped(self, name: str, established: Collection[str]) -> bool:
         """A separate process stops importing an entity when its last handler for that entity is removed.

@@ -17,4 +17,4 @@ RULES: Final = 5
    cleanup. A node of 0.8.0 can take such a run over, and lowers its rules to 4.
 """
 COMMON_RULES: Final = 3
-"""The rules of releases 0.3.0 to 0.7.0. New runs get them while such a node may take them over."""
+"""The rules of releases 0.3.0 to 0.7.0. ``Began`` stores later ones in a field of their own."""

@@ -151,7 +151,6 @@ class RunHost:
             RunEnvironment(
                 self.live_run,
                 versions.of_new_run,
-                versions.owners_protocol,
                 workers.problem,
                 self.pauses.read,
                 lambda workflow: self.pauses.paused.get(workflow),
