@@ -32,7 +32,6 @@ class UsedCode:
         self._is_own = is_own
         self._is_split = is_split
         self._hash = blake2b(digest_size=16)
-        self._former_hash = blake2b(digest_size=16)
         self._numbers: dict[object, int] = {}
         self._pending: deque[tuple[Namespace, Statement]] = deque()
         self._sources: dict[int, Source] = {}
@@ -41,23 +40,12 @@ class UsedCode:
         while self._pending:
             namespace, statement = self._pending.popleft()
             self._hash.update(statement.digest)
-            self._former_hash.update(statement.digest)
             for chain in statement.uses:
                 self.add_name(namespace, chain)
         return self._hash.digest()
 
     def feed(self, *parts: object) -> None:
         self._hash.update(ascii(parts).encode())
-        self.feed_former(*parts)
-
-    def feed_former(self, *parts: object) -> None:
-        """Add something that only release 0.6.0 has counted."""
-        self._former_hash.update(ascii(parts).encode())
-
-    def former_digest(self) -> bytes:
-        """Return the digest that release 0.6.0 computes."""
-        self.digest()
-        return self._former_hash.digest()
 
     def add_function(self, function: FunctionType) -> tuple[bytes, Reads]:
         """Add a function with the statement around it. Return the hash of the function alone, and what it reads."""

@@ -53,7 +53,6 @@ from actorkit.workflow.per_node.pauses import Pauses
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
-from actorkit.workflow.storage.steering import require_steering
 
 T = TypeVar("T")
 Answer: TypeAlias = Literal["granted", "queued", "full"]
@@ -234,7 +233,7 @@ class LimitEntity(
         self._conclude(rules, turns, was_woken=True)
 
     def _steer(self, scope: str, overrides: tuple[Override, ...]) -> None:
-        is_stored = overrides != self.state.overrides.get(scope, ()) and require_steering(self)
+        is_stored = overrides != self.state.overrides.get(scope, ())
         if self._set_overrides(scope, overrides) and is_stored:
             shown = [str(each.rule) for each in overrides]
             self.context.log.info("limit.changed", limit=self.entity_id, scope=scope, overrides=shown, by=_author())

@@ -29,7 +29,6 @@ from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
 from actorkit.serialization.encoding import check_size
-from actorkit.workflow.storage.steering import require_steering
 
 _log = structlog.get_logger("actorkit.schedules")
 
@@ -87,8 +86,6 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
             elif (opponent := mine.opponent(name, plan.digest, others, is_new=name not in old)) is not None:
                 opposed[name] = opponent
             elif plan.digest != old.get(name):
-                if plan.timeout_s is not None:
-                    require_steering(self)
                 self.send(schedule.declare(plan))
                 new[name] = plan.digest
         if (new, now) != (old, before):

@@ -43,7 +43,6 @@ from actorkit.workflow.model.texts import storable
 from actorkit.workflow.names import start_call, workflow_named
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
-from actorkit.workflow.storage.steering import require_steering
 
 SCHEDULE_TYPE: Final = "actorkit.schedule"
 ID_MAX_CHARS: Final = 220
@@ -235,8 +234,6 @@ class Schedule(
                 due = self._next_tick(plan)
             except ConfigurationError as error:
                 raise Rejected(str(error)) from error
-            if plan.timeout_s is not None:
-                require_steering(self)
             # A tick that came due under the old plan is not lost. It starts with the new arguments.
             self._collect_ticks()
             self.emit(Planned(plan, None if self.state.paused else due))

@@ -31,7 +31,6 @@ from actorkit.load.admission import Overload
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, Member
-from actorkit.transactions.convoy_feature import ConvoyFeature
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
@@ -151,9 +150,8 @@ class Departures:
         self._node_of = node_of
         self._context = copy_context()
         """A trip must not inherit the context variables of one of its callers."""
-        self.feature = ConvoyFeature(services, has_guards=has_guards, answered=self._board_early_soon)
-        self._early: list[Rider] = []
-        """The riders that have their turn although convoys are not known to be on."""
+        self.store_has_convoys = has_guards and services.store.capabilities.joins_appends
+        self.is_possible = self.store_has_convoys and services.settings.convoys is not False
         self.wanted: dict[str, int] = {}
         """The number of this node's transactions that have their turn, by each of their entities."""
         self.keys: dict[str | None, str] = {}
@@ -186,7 +184,7 @@ class Departures:
             return False
         if self._refused_s and self._must_stay_refusable(streams):
             return False
-        return len({*shared, *busy}) > 1 and self.feature.may_be_used()
+        return len({*shared, *busy}) > 1
 
     def note_refused(self, streams: Collection[str]) -> None:
         """Take note that an overloaded owner has refused a lone transaction with these entities."""
@@ -202,12 +200,6 @@ class Departures:
 
     def board(self, rider: Rider) -> None:
         """Let a rider wait for a convoy, once its entities are active. An idle one may have to be recovered."""
-        if not self.feature.is_on:
-            # An owner may still run release 0.8.0, which cannot accept a ``stored_query``.
-            self._early.append(rider)
-            if not self.feature.is_awaited:
-                self._board_early_soon()
-            return
         idle = [stream for stream in rider.requests if not self._levels.of(stream)]
         if not idle:
             self._enter_lane(rider)
@@ -215,18 +207,6 @@ class Departures:
         rider.call.waited_for = lambda _: f"It has waited for {' or '.join(idle)}"
         answers = [self._begin(stored_query(stream, _PROBE_S)) for stream in idle]
         asyncio.gather(*answers).add_done_callback(partial(self._activated, rider))
-
-    def _board_early_soon(self) -> None:
-        self._loop.call_soon(self._board_early, context=self._context)
-
-    def _board_early(self) -> None:
-        early = self._early
-        self._early = []
-        for rider in early:
-            if self.feature.is_on:
-                self.board(rider)
-            else:
-                rider.run_alone()
 
     def _activated(self, rider: Rider, answers: asyncio.Future[Any]) -> None:
         if answers.exception() is None:

@@ -20,7 +20,6 @@ from actorkit.limits.rules import grant_time_us, has_room, token_at_us
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.decision import current_decision
-from actorkit.persistence.extension.attachments import Attachment
 from actorkit.persistence.handling.entity import entity_of
 from actorkit.workers.backlog import Backlog, Need, is_suspect
 from actorkit.workers.declaration import POOLS
@@ -314,8 +313,6 @@ class PoolEntity(
                 self.remind("wake", self.wake(), after=timedelta(microseconds=after_us))
         if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * (state.size + len(state.workers)):
             self._checkpoint()
-        if decision.events and not entity_of(self).services.features.is_on("workers"):
-            decision.attach(Attachment(feature="workers", fails_without_feature=True))
 
     def _fill(self, backlog: Backlog) -> list[int]:
         """Place waiting tickets while there are free slots and the rules allow it. Return their ids."""

@@ -84,9 +84,8 @@ class PoolService:
         while self._offered or self._placements.attempts:
             self._hurried.clear()
             try:
-                why_not, pause_s = await self._links.enable(), SYNC_S
-                if not why_not:
-                    await self._sync()
+                why_not, pause_s = "", SYNC_S
+                await self._sync()
             except (CallError, JournalError) as error:
                 why_not, pause_s = str(error), _HURRIED_S
             if why_not and self._links.loop.time() - self._logged_s >= _LOG_EVERY_S:

@@ -2,7 +2,7 @@
 
 Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
 reject unknown events, so new facts are optional fields of existing events. The exceptions are facts that an old node
-must not ignore: a rewind, a pause and an answer. The last two lock old nodes out (see ``steering``).
+must not ignore: a rewind, a pause and an answer.
 
 An event or a field that has ``name=`` is stored under that name, which is also the one that the CLI shows.
 """

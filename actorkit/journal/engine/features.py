@@ -93,8 +93,7 @@ def lacks_of(store: Store) -> tuple[str, ...]:
 
 async def check_supported(store: Store) -> None:
     """Raise ``ConfigurationError`` if a node that owned shards of ``store`` would ignore its promises or partitions."""
-    # The triggers keep out a node whose store cannot report the features.
-    features = (await store.features() or ()) if lacks_of(store) and parts_of(store).reports_features else ()
+    features = await store.features() if lacks_of(store) else ()
     if "partitions" in features:
         raise ConfigurationError(
             f"The journal has partitions, but the store {type(store).__name__} hides them. Use a built-in store, or a "
@@ -136,12 +135,6 @@ def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], s
             f"whose store lacks that feature, are running: {', '.join(sorted(live)[:5])}. Upgrade or stop them, then "
             "try again. One that was killed may count as running until another node has removed it."
         )
-
-
-async def check_members(store: Store, feature: Feature) -> None:
-    """Raise ``ConfigurationError`` at once if a member would misread ``feature``. This also protects a custom store."""
-    present = await parts_of(store).members.list_members()
-    check_stopped(feature, [(each.member, each.beats, each.record) for each in present], {})
 
 
 class FeatureMarker:

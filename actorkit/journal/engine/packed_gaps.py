@@ -103,22 +103,15 @@ async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
     return [tuple(row) for row in sorted({*rows, *packed})[:limit]]
 
 
-async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: bool = False) -> int:
+async def pack_gaps(store: Store, boundaries: Mapping[int, int]) -> int:
     """Pack gap rows into bitmap pages, and return the number of rows that were replaced.
 
     ``boundaries`` has the last position to pack in each shard. Nodes may run meanwhile.
-
-    The first page locks release 0.2.0 out of the journal. So if an earlier release created the journal, nothing is
-    packed until a call passes ``turn_on``. That call raises ``ConfigurationError`` while a node of 0.2.0 or earlier is
-    running.
     """
     tables = parts_of(store).gap_tables
     if tables is None:
         return 0
-    if turn_on:
-        await store.use_feature("packing")
-    features = await store.features()
-    if features.isdisjoint({"deletion", "retention"}) or not ("packing" in features or await tables.packs_by_default()):
+    if (await store.features()).isdisjoint({"deletion", "retention"}):
         return 0
     count = 0
     try:

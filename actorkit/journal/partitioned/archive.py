@@ -138,9 +138,6 @@ class PartitionedGapTables:
     def __init__(self, router: PartitionedStore) -> None:
         self._partitions = router.partitions
 
-    async def packs_by_default(self) -> bool:
-        return True
-
     async def rows(self, *, after: int, limit: int) -> list[GapRow]:
         found = await next_gaps(
             self._partitions, after, lambda parts: required(parts.gap_tables).rows(after=after, limit=limit)

@@ -57,9 +57,6 @@ class PostgresGapTables:
         self._write = connections.write
         self._has_pages = False
 
-    async def packs_by_default(self) -> bool:
-        return bool(await self._read("SELECT FROM meta WHERE name = 'packs_gaps'"))
-
     async def rows(self, *, after: int, limit: int) -> list[GapRow]:
         statement = "SELECT last, first, epoch FROM gap WHERE last > $1 ORDER BY last LIMIT $2"
         return list(starmap(GapRow, await self._read(statement, after, limit)))

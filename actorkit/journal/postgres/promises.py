@@ -107,9 +107,6 @@ class PostgresPromises:
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
 
-    async def convoys_by_default(self) -> bool:
-        return bool(await self._connections.read("SELECT FROM meta WHERE name = 'convoys_by_default' AND value = 1"))
-
     async def read_promises(self, shards: Sequence[int], *, after: tuple[int, str], limit: int) -> list[Promise]:
         if not (table := await self._connections.read(_TABLE_BYTES)):
             return []

@@ -200,7 +200,7 @@ class Setup:
             ) from error
         await connection.execute(f"""
             INSERT INTO meta VALUES ('schema', {len(STEPS)}), ('revision', {len(REVISIONS)}), ('shards', {shards}),
-                ('generation', 1), ('joined', 0), ('packs_gaps', 1), ('convoys_by_default', 1);
+                ('generation', 1), ('joined', 0), ('packs_gaps', 1);
             INSERT INTO shard SELECT n, 0, 0 FROM generate_series(0, {shards - 1}) AS n;
             INSERT INTO lease SELECT n, 0, '' FROM generate_series(0, {shards - 1}) AS n""")  # noqa: S608 - numbers
         await connection.execute("INSERT INTO secret VALUES ($1)", os.urandom(_SECRET_BYTES))

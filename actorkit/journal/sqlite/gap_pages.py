@@ -29,9 +29,6 @@ class SqliteGapTables:
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
 
-    async def packs_by_default(self) -> bool:
-        return bool(await self._database.read("SELECT 1 FROM meta WHERE name = 'packs_gaps'", ()))
-
     async def rows(self, *, after: int, limit: int) -> list[GapRow]:
         statement = "SELECT last, first, epoch FROM gap WHERE last > ? ORDER BY last LIMIT ?"
         return list(starmap(GapRow, await self._database.read(statement, (after, limit))))

@@ -92,7 +92,7 @@ def create_tables(db: sqlite3.Connection, shards: int) -> None:
     for statement in _SCHEMA_5:
         db.execute(statement)
     meta = {"schema": 5, "shards": shards, "generation": 1, "touched": 0, "secret": os.urandom(_SECRET_BYTES)}
-    db.executemany("INSERT INTO meta VALUES (?, ?)", [*meta.items(), ("packs_gaps", 1), ("convoys_by_default", 1)])
+    db.executemany("INSERT INTO meta VALUES (?, ?)", [*meta.items(), ("packs_gaps", 1)])
     db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
     db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
     migrate(db, 5, lambda task, done, total: None)

@@ -33,9 +33,6 @@ class SqlitePromises:
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
 
-    async def convoys_by_default(self) -> bool:
-        return bool(await self._database.read("SELECT 1 FROM meta WHERE name = 'convoys_by_default' AND value = 1", ()))
-
     async def read_promises(self, shards: Sequence[int], *, after: tuple[int, str], limit: int) -> list[Promise]:
         rows = await self._database.read(_READ, (json.dumps(list(shards)), *after, max(limit, 0)))
         return list(starmap(Promise, rows))

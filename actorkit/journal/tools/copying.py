@@ -102,7 +102,6 @@ async def copy_journal(
     meta = {
         b"identity": identity_of(source),
         b"generation": source.generation + 1,
-        b"convoys_by_default": int(await parts_of(source).convoys_by_default()),
     }
     await maintenance_of(target).add_rows("meta", list(meta.items()))
     return True
@@ -139,9 +138,8 @@ async def _copy_once(source: Store, target: Store, logs: LogCopy, *, is_last: bo
     features = await source.features() - _NOT_COPIED
     for feature in sorted(features):
         await target.use_feature(feature)
-    if parts_of(target).reports_features:
-        # An earlier pass may have copied rows of a feature that a restore has since taken from the source.
-        features |= await target.features()
+    # An earlier pass may have copied rows of a feature that a restore has since taken from the source.
+    features |= await target.features()
     tables = await _tables_of(source, target, features)
     # Records that were removed since an earlier pass go first, because a removed id may have new records.
     has_new_gaps = "origin" in tables and await logs.copy_gaps()

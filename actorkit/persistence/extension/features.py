@@ -8,7 +8,6 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.engine.features import SUPPORTED, check_members
 from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
@@ -72,20 +71,11 @@ class JournalFeatures:
     async def turn_on(self, feature: Feature) -> str:
         """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""
         try:
-            is_of_transactions = feature in ("transactions", "compact_transactions", "convoys")
-            if not is_of_transactions and parts_of(self._store).removals is None:
+            if feature != "transactions" and parts_of(self._store).removals is None:
                 raise ConfigurationError(
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."
                 )
-            if feature == "transactions":
-                used = await self._store.features()
-                if "transactions" not in used or "compact_transactions" in used:
-                    # This mark comes first, so that no node takes the journal for one of 0.3.0. It is optional.
-                    await self.require("compact_transactions")
-            if feature in SUPPORTED and feature not in await self._store.features():
-                # These are optional, so no call should wait while the store watches an old member's heartbeats.
-                await check_members(self._store, feature)
             await self._store.use_feature(feature)
         except ConfigurationError as error:
             if feature not in self._rejected_until_s:

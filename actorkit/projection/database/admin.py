@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection.database import postgres_names
-from actorkit.projection.database.kept import CODE, CURSOR, LETTER, LISTS_SKIPPED, SKIPPED, STATE, WAITING, Followed
+from actorkit.projection.database.kept import CODE, CURSOR, LETTER, LISTS_SKIPPED, SKIPPED, STATE, WAITING
 from actorkit.projection.database.names import folded, quoted, versioned_name
 from actorkit.projection.database.views import drop_views, owners, show
 
@@ -40,7 +40,7 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
     db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
     db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
-    journal = str(Followed("", excludes_old=Followed.parse(state.journal).excludes_old))
+    journal = ""
     events = sorted({*_without_history(state), LISTS_SKIPPED})
     update = sa.update(STATE).where(*rows_of(STATE, state))
     db.execute(update.values(state="filling", journal=journal, problem="", events=events))

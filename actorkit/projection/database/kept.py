@@ -101,26 +101,20 @@ _PASSING_IN_SQLITE: Final = frozenset({5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
 
 
 class Followed(NamedTuple):
-    """The value of the column ``journal``.
-
-    Release 0.1.1 stops when that column is neither empty nor its journal's id. So the marks that must stop it too are
-    stored there, and its own ``projection rebuild`` clears them.
-    """
+    """The value of the column ``journal``. Earlier releases may have put ``2:`` in front."""
 
     journal: str
     """The id of the journal that the projection follows. Empty after a rebuild: the next process sets it."""
     stopped: str = ""
     """The reason why it is stopped until it is rebuilt."""
-    excludes_old: bool = False
-    """True if release 0.1.1 would write the tables wrongly."""
 
     @classmethod
     def parse(cls, text: str) -> Followed:
         journal, _, stopped = text.removeprefix("2:").partition("!")
-        return cls(journal, stopped, text.startswith("2:"))
+        return cls(journal, stopped)
 
     def __str__(self) -> str:
-        return ("2:" if self.excludes_old else "") + self.journal + (f"!{self.stopped}" if self.stopped else "")
+        return self.journal + (f"!{self.stopped}" if self.stopped else "")
 
 
 def listed_events(events: Iterable[str]) -> set[str]:

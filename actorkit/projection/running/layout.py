@@ -174,7 +174,7 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
         wanted += [name for table in tables for name in _key_names(db, table)]
     _check_free(db, output, wanted)
     if row is None:
-        followed = str(Followed(journal, excludes_old=output.excludes_old))
+        followed = str(Followed(journal))
         state: dict[str, Any] = {
             "name": output.name,
             "version": output.version,

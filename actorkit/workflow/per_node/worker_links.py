@@ -12,7 +12,6 @@ from actorkit._util.bare_loop import BareLoop
 from actorkit.cluster.cluster import Cluster
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import PerPartition
-from actorkit.journal.parts import parts_of
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import PeerEvent
@@ -80,19 +79,6 @@ class WorkerLinks:
     def uses_workers(self, pool: str) -> bool:
         """Return False if this node runs the pool's steps itself. See ``WorkflowSettings.pools``."""
         return (self._has_peers or pool in self.served) if self._mode == "auto" else self._mode == "workers"
-
-    async def enable(self) -> str:
-        """Lock out the releases that lack pools. Return why that is impossible, or "". Raises ``JournalError``."""
-        features = self.region.services.features
-        why_not = await features.require("workers")
-        # An old member that another node has since removed may still be the cached reason.
-        if why_not and await self._is_enabled():
-            return await features.turn_on("workers")
-        return why_not
-
-    async def _is_enabled(self) -> bool:
-        store = self.region.services.store
-        return parts_of(store).reports_features and "workers" in (await store.features() or ())
 
     async def call(self, pool: str, name: str, *arguments: object, fence: tuple[int, int] | None = None) -> Any:
         """Call a handler of a pool's entity, whose class belongs to a higher layer. Raises ``CallError``."""

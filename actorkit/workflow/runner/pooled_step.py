@@ -77,8 +77,6 @@ class PooledStep(OpenStep):
         """False until the history leads to this ticket. The run's next owner would not find an earlier start."""
         self._may_be_entered = False
         """True if the run's previous coordinator may have entered the current ticket."""
-        self._locked_out = ""
-        """Why the journal cannot use pools yet."""
         self.place = _ABSENT
         self._news: Place | None = None
         self._woken: asyncio.Future[bool] | None = None
@@ -98,14 +96,14 @@ class PooledStep(OpenStep):
     @property
     def ticket(self) -> tuple[str, int] | None:
         """The pool and the id of the current ticket, or ``None`` if the pool cannot have it."""
-        return None if self._locked_out else (self._on.pool, self._id)
+        return self._on.pool, self._id
 
     @property
     def wanted(self) -> str:
         """The entry of ``RunStatus.waiting_for`` while the step is queued."""
         wanted = slot_wanted(self._on.pool, self.step.name)
         if self.place.kind == "absent":
-            wanted += f" ({self._locked_out or 'the queue is full, so the step enters it later'})"
+            wanted += " (the queue is full, so the step enters it later)"
         return storable(wanted)
 
     # --------------------------------------------------------------------------------------- called by the dispatcher
@@ -325,9 +323,6 @@ class PooledStep(OpenStep):
         while self._end is None:
             try:
                 async with links.admission.of_stream(self._pool_stream):
-                    self._locked_out = await links.enable()
-                    if self._locked_out:
-                        return _ABSENT
                     if self._may_act:
                         place: Place = await links.call(self._on.pool, name, *arguments, fence=self.dispatcher.fence)
                         self.why = ""
