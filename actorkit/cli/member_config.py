@@ -28,7 +28,6 @@ from actorkit.journal.settings import PostgresSettings, SqliteSettings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_LENIENT_MAX_BYTES: Final = 16 << 20
 _COMMANDS: Final = ("node", "worker")
 """The tables whose keys apply to one command only."""
 _OTHER_VARIABLES: Final = frozenset(
@@ -52,18 +51,10 @@ _SERVICE_LINK: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_
 class MemberCommand(click.Command):
     """A command that reads all its options from the file too, and names the place of a wrong value."""
 
-    def __init__(
-        self, *args: Any, shares_file_with: click.Command | None = None, is_lenient: bool = False, **kwargs: Any
-    ) -> None:
+    def __init__(self, *args: Any, shares_file_with: click.Command | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.known = {**_options_of(shares_file_with or self), **_options_of(self)}
         """The options that may stand in the file, by key."""
-        self.is_lenient = is_lenient
-        """Whether the command also takes what the demo's own reader of 0.5.0 took.
-
-        A number in the file may stand for text, as in ``name = 1``, the file may be larger, and an empty
-        ``ACTORKIT_OPERATIONS`` counts as unset.
-        """
 
     def get_help(self, ctx: click.Context) -> str:
         ctx.default_map = None  # After --config, the help would show the file's values as the defaults.
@@ -96,9 +87,6 @@ def _is_typed(context: click.Context, option: click.Parameter) -> bool:
 
 def may_turn_operations_off() -> bool:
     """Return whether ``ACTORKIT_OPERATIONS`` counts even if it is empty. Any other empty variable counts as unset."""
-    context = click.get_current_context(silent=True)
-    if context is not None and isinstance(context.command, MemberCommand) and context.command.is_lenient:
-        return False
     return "ACTORKIT_OPERATIONS" in os.environ
 
 
@@ -160,15 +148,12 @@ def member_config_option(command: F) -> F:
 def _read(context: click.Context, _: click.Parameter, file: str | None) -> None:
     command = context.command
     assert isinstance(command, MemberCommand)
-    max_bytes = FILE_MAX_BYTES
-    if command.is_lenient:
-        max_bytes = _LENIENT_MAX_BYTES
-    config = Config(_entries_for(command, load(file, max_bytes).entries))
+    config = Config(_entries_for(command, load(file, FILE_MAX_BYTES).entries))
     use(context, config)
     defaults: dict[str, object] = {}
     for name, option in _options_of(command).items():
         if (name,) in config.entries:
-            defaults[name] = _as_typed(option, config.entries[name,], is_lenient=command.is_lenient)
+            defaults[name] = _as_typed(option, config.entries[name,])
     if may_turn_operations_off():
         defaults.pop("operations", None)  # click would take the file's value in place of an empty variable.
     context.default_map = defaults
@@ -215,7 +200,7 @@ def _former_keys(command: MemberCommand) -> dict[Key, Key]:
     }
 
 
-def _as_typed(option: click.Parameter, given: Given, *, is_lenient: bool) -> str | list[str]:
+def _as_typed(option: click.Parameter, given: Given) -> str | list[str]:
     """Return a value of the file as it would stand on the command line, so that click checks both alike."""
     value = given.value
     if option.type is click.UNPROCESSED:
@@ -226,7 +211,7 @@ def _as_typed(option: click.Parameter, given: Given, *, is_lenient: bool) -> str
             return [str(each) for each in items]
     elif isinstance(value, str):
         return value
-    elif type(value) in (int, Decimal) and (is_lenient or isinstance(option.type, click.IntRange | click.FloatRange)):
+    elif type(value) in (int, Decimal) and isinstance(option.type, click.IntRange | click.FloatRange):
         return str(value)
     raise ConfigError(f"{given.place} must be {expected_of(option)}.")
 

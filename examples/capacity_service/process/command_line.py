@@ -71,7 +71,7 @@ def _checked_name(name: str | None) -> str:
     return name
 
 
-@cli.command(cls=MemberCommand, is_lenient=True)
+@cli.command(cls=MemberCommand)
 @member_config_option
 @option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address on which to serve HTTP clients.")
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
