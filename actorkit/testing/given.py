@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
@@ -76,9 +76,6 @@ class Scenario:
         changed = copy(self)
         changed.setting = msgspec.structs.replace(self.setting, **changes)
         return changed
-
-    if not TYPE_CHECKING:
-        calling = prepare = RemovedAttribute(since="0.1.1", advice=_INSTEAD_OF_CALLING)
 
 
 class Given(Scenario, Generic[A, S, E]):

@@ -7,7 +7,6 @@ import importlib
 import inspect
 import re
 import textwrap
-import warnings
 from collections.abc import Iterator
 from types import ModuleType
 
@@ -46,9 +45,7 @@ _GROUPS = {
 
 
 def _modules() -> list[ModuleType]:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)
-        return [importlib.import_module(name) for name in sorted(PUBLIC_MODULES)]
+    return [importlib.import_module(name) for name in sorted(PUBLIC_MODULES)]
 
 
 def markdown() -> str:
@@ -108,7 +105,7 @@ def _call(start: str, parameters: list[str], end: str, *, wraps: bool) -> str:
 def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str:
     node = definition.node
     if isinstance(node, ast.ClassDef):
-        bases = [text for text in map(definition.text, node.bases) if not text.startswith(("_", "Retired"))]
+        bases = [text for text in map(definition.text, node.bases) if not text.startswith(("_", "NumericSettings"))]
         return f"class {name}({', '.join(bases)})" if bases else f"class {name}"
     if not isinstance(node, Function):
         text = f"{name}: {definition.text(node.annotation)}" if isinstance(node, ast.AnnAssign) else name
@@ -137,21 +134,15 @@ def _doc(found: list[Definition]) -> str:
     return docstrings.markdown(next((each.doc for each in reversed(found) if each.doc), ""))
 
 
-def _is_deprecated(found: list[Definition]) -> bool:
-    value = getattr(found[0].node, "value", None)
-    is_marked = value is not None and found[0].text(value).startswith(("DeprecatedConstant(", "RemovedAttribute("))
-    return is_marked or "deprecated" in _decorators(found[0])
-
-
 def _is_hidden(found: list[Definition]) -> bool:
-    """Return True for a definition that is deprecated, or that its docstring marks as internal."""
-    return _is_deprecated(found) or any(is_internal(each.doc) for each in found)
+    """Return True for a definition that its docstring marks as internal."""
+    return any(is_internal(each.doc) for each in found)
 
 
 def _bases(cls: Definition) -> Iterator[Definition]:
     for base in cls.node.bases:
         for found in find(cls.module, cls.text(base).partition("[")[0]):
-            if isinstance(found.node, ast.ClassDef) and not found.node.name.startswith("Retired"):
+            if isinstance(found.node, ast.ClassDef) and not found.node.name.startswith("NumericSettings"):
                 yield found
 
 
@@ -203,11 +194,7 @@ def _entry(name: str, found: list[Definition], exported: set[ast.stmt]) -> str:
 
 def _exports(module: ModuleType) -> Iterator[tuple[str, list[Definition]]]:
     for name in sorted(module.__all__, key=lambda name: (name.casefold(), name)):
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always", DeprecationWarning)
-            value = getattr(module, name)
-        if any(each.category is DeprecationWarning and name in str(each.message) for each in caught):
-            continue
+        value = getattr(module, name)
         if not inspect.ismodule(value):
             found = find(module.__name__, name) or find(getattr(value, "__module__", ""), name)
             if not found or not _is_hidden(found):

@@ -27,7 +27,7 @@ COMMITS = {
     "0.9.0": "d90a82e0",
 }
 """The commit of each release."""
-CLUSTER_RELEASES = ("0.7.0", "0.8.0")
+CLUSTER_RELEASES = ("0.9.0",)
 """The releases whose nodes can share a cluster with the working tree, or be rolled back to, oldest first."""
 OLDEST_CLUSTER_RELEASE = CLUSTER_RELEASES[0]
 PREVIOUS_RELEASE = CLUSTER_RELEASES[-1]

@@ -3,8 +3,7 @@
     python -m tests.compatibility.surface                    # check the working tree against all releases
     python -m tests.compatibility.surface --record VERSION   # add a release to surfaces/
 
-``inventory`` lists a surface, and ``retired`` lists the parts of a release that could not be kept.
-A record leaves out what is marked as internal. The records up to 0.8.0 have such members, and they stay checked.
+``inventory`` lists a surface. A record leaves out what is marked as internal. For an intended break, delete its lines.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from pathlib import Path
 
 from tests.compatibility import inventory
 from tests.compatibility.history import unpack_release
-from tests.compatibility.retired import RETIRED
 
 PROJECT = Path(__file__).parents[2]
 SURFACES = Path(__file__).parent / "surfaces"
@@ -88,14 +86,6 @@ def breaks(old, new):
     return lines
 
 
-def problems(old, new, retired):
-    """Return the breaks that ``retired`` does not list, and its patterns that match no break."""
-    found = breaks(old, new)
-    unlisted = [line for line in found if not any(re.fullmatch(pattern, line) for pattern in retired)]
-    stale = [pattern for pattern in retired if not any(re.fullmatch(pattern, line) for line in found)]
-    return unlisted + [f"retired.py lists {pattern!r}, which is not broken: remove the line" for pattern in stale]
-
-
 def releases():
     return {file.stem: json.loads(file.read_text()) for file in sorted(SURFACES.glob("*.json"))}
 
@@ -111,21 +101,21 @@ def check(recorded, current):
     """Print the result for each release, and return the exit status."""
     status = 0
     for release, surface in recorded.items():
-        found = problems(surface, current, RETIRED.get(release, {}))
+        found = breaks(surface, current)
         for line in found:
             print(f"{release}: {line}")
         print(f"{release}: {len(found)} breaks in {len(surface)} entries")
         status |= bool(found)
     if status:
-        print("Keep released names working, and deprecate them with actorkit/_util/deprecation.py.")
+        print("Restore these, or add an upgrade step to the changelog and delete their lines from the record.")
     return status
 
 
-def record_text(found, recorded):
-    """Return the file for a release's surface. An internal entry stays only if the release's record has it already."""
+def record_text(found):
+    """Return the file for a release's surface."""
     lines = []
     for path, entry in found.items():
-        if path in recorded or not entry.get("internal"):
+        if not entry.get("internal"):
             description = {key: value for key, value in entry.items() if key != "internal"}
             lines.append(f"{json.dumps(path)}: {json.dumps(description)}")
     return "{\n" + ",\n".join(lines) + "\n}\n"
@@ -136,7 +126,7 @@ def record(version):
         release = unpack_release(version, Path(directory))
         command = [sys.executable, "-P", inventory.__file__]
         text = subprocess.check_output(command, cwd=release, env={**os.environ, "PYTHONPATH": str(release)}, text=True)
-    (SURFACES / f"{version}.json").write_text(record_text(json.loads(text), releases().get(version, {})))
+    (SURFACES / f"{version}.json").write_text(record_text(json.loads(text)))
 
 
 def main():

@@ -34,25 +34,3 @@ async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluste
                 await cluster.replace(1, node)
         assert cluster.callers.failures == []
         await everything_was_done_once(nodes, cluster.callers, versions={1})
-
-
-@pytest.mark.old_release
-@pytest.mark.timeout(500)
-async def test_no_call_fails_while_a_cluster_of_0_4_0_upgrades_through_0_8_0(tmp_path, postgres):
-    first = unpack_release("0.4.0", tmp_path / "0.4.0")
-    bridge = unpack_release("0.8.0", tmp_path / "0.8.0")
-    journal = f"{postgres.url}&schema={postgres.new_schema()}"
-    program = ["tests.processes.purses"]
-    async with processes(tmp_path, ["n1", "n2"], journal=journal, program=program) as nodes:
-        cluster = Cluster(nodes)
-        for node in nodes.all:
-            node.release = first
-        await cluster.start()
-        async with cluster.callers.at_work():
-            await cluster.callers.progress()
-            for release in (bridge, None):
-                for node in nodes.all:
-                    node.release = release
-                    await cluster.replace(1, node)
-        assert cluster.callers.failures == []
-        await everything_was_done_once(nodes, cluster.callers, versions={1})

@@ -10,8 +10,8 @@ from actorkit import ActorSystem
 from tests.compatibility import shared_tills
 from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
 from tests.compatibility.mixed_calls import call_old, id_on, shows
-from tests.compatibility.old_programs import old, stop_old
-from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, fill, viewed
+from tests.compatibility.old_programs import old
+from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, viewed
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -71,36 +71,3 @@ async def test_an_older_node_joins_and_takes_over_the_views(tmp_path, release):
             assert two.read_model.counters.updates_refused == 0
         await call_old(node, shared_tills.transfer, "key", "t0", "t1", 1)
         await shows(viewed_on_old, dict.fromkeys(ids, 2) | {"t0": 1, "t1": 3})
-
-
-@pytest.mark.old_release
-@pytest.mark.timeout(300)
-@pytest.mark.long_cases("0.3.0")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
-async def test_views_that_0_8_0_has_shared_with_an_older_node_reach_the_working_tree(tmp_path, release):
-    """Beside such a node, 0.8.0 sends views in a form that the working tree cannot read."""
-    url = f"sqlite:///{tmp_path}/journal.db"
-    program = inspect.getsource(shared_tills)
-    bridging = program.replace('name="old"', 'name="bridge"')
-    cents = {f"t{number}": 1 for number in range(8)}
-    async with (
-        old(unpack_release(release, tmp_path / release), program, url) as first,
-        old(unpack_release("0.8.0", tmp_path / "0.8.0"), bridging, url) as bridge,
-    ):
-        for id in cents:
-            await call_old(first, fill, id, 1)
-        for node in (first, bridge):
-            await shows(partial(call_old, node, viewed), cents)
-        await stop_old(first)
-        async with ActorSystem(url, name="new", settings=SETTINGS) as system:
-            await shows(partial(viewed, system), cents)
-            await until(lambda: system.region.served_shards)
-            for id in cents:
-                await fill(system, id, 1)
-                cents[id] += 1
-            await system.get(SharedTill, "t0").close()
-            del cents["t0"]
-            await shows(partial(call_old, bridge, viewed), cents)
-            await stop_old(bridge)
-            await shows(partial(viewed, system), cents)
-            assert system.read_model.counters.updates_refused == 0

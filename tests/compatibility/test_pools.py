@@ -17,7 +17,6 @@ async def test_a_pool_continues_the_run_of_an_old_node_and_then_keeps_it_out(tmp
     async with ActorSystem(url, name="new") as system, Worker(system, {POOL: 1}):
         assert await system.get(rolling, "open").result() == ["old", key]
         assert "old" not in await system.get(rolling, "new")()
-        assert await system.store.features() == {"workers"}
     async with old(released, OLD_NODE, url) as node:
         assert not node.ready
-        assert b"uses workers" in node.said
+        assert b"convoys" in node.said

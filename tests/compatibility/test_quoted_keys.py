@@ -65,17 +65,3 @@ async def test_a_quoted_key_acts_once_after_an_upgrade(tmp_path):
     async with old(PROJECT, PROGRAM, url) as after:
         for key, count in [('"a"', 1), ('"b"', 2), ("b", 2), ('"c"', 3), ("c", 3)]:
             assert await put(after, key) == count
-
-
-async def test_a_quoted_key_acts_once_when_a_waiting_old_node_takes_over(tmp_path):
-    released = unpack_release("0.4.0", tmp_path / "release")
-    url = f"sqlite:///{tmp_path}/journal.db"
-    serving = "        await system.served()\n"
-    ready = '        print("ready", flush=True)\n'
-    waiting = PROGRAM.replace(serving + ready, ready + serving)
-    async with old(PROJECT, PROGRAM, url) as new, old(released, waiting, url) as stray:
-        async with asyncio.timeout(120):
-            await new.stdout.readuntil(b"remoting.incompatible")
-        assert await put(new, '"a"') == 1
-        new.kill()
-        assert await put(stray, '"a"') == 1

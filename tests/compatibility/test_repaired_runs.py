@@ -12,8 +12,6 @@ from tests.compatibility.old_programs import old
 
 pytestmark = pytest.mark.slow
 
-IMPATIENT = "from actorkit.workflow.runner import waiting; waiting.SLOW_CLEANUP_US = 0\n"
-
 
 async def run(tree, directory, action, prelude=""):
     async with old(tree, prelude + inspect.getsource(repaired_runs), str(directory), action) as process:
@@ -24,7 +22,7 @@ async def run(tree, directory, action, prelude=""):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("release", with_previous("0.7.0"))
+@pytest.mark.parametrize("release", with_previous("0.7.0", "0.8.0"))
 async def test_open_runs_go_on_as_on_the_release_that_stored_them(tmp_path, release):
     released = unpack_release(release, tmp_path / release)
     ends = []
@@ -38,19 +36,3 @@ async def test_open_runs_go_on_as_on_the_release_that_stored_them(tmp_path, rele
         ends.append((phases, effects))
     assert ends[0] == ends[1]
     assert "held" not in ends[1][0].values()
-
-
-async def test_runs_pass_to_release_0_8_0_and_back_while_they_compensate(tmp_path):
-    phases, effects, said = await run(PROJECT, tmp_path, "begin", IMPATIENT)
-    assert phases == {"trip": "waiting", "offer": "waiting", "late": "waiting", "chat": "refused", "export": "waiting"}
-    assert effects == ["asked", "given back", "paid", "paid late"]
-    assert b"workflow.cleanup_blocks" in said
-    phases, effects, _ = await run(unpack_release("0.8.0", tmp_path / "0.8.0"), tmp_path, "end")
-    # That release does not expect the compensation that the trip has run, and skips that of the late one.
-    assert phases == {"trip": "held", "offer": "done", "late": "waiting", "chat": "refused", "export": "refused"}
-    assert effects == ["asked"]
-    phases, effects, said = await run(PROJECT, tmp_path, "end")
-    assert phases["trip"] == "refused"
-    assert phases["late"] == "refused"
-    assert effects == []
-    assert b"workflow.compensation_skipped" in said

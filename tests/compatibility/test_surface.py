@@ -48,7 +48,7 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
 
 def test_a_property_that_returns_a_callable_is_compared_like_a_method():
     signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
-    method = surface.releases()["0.1.1"]["name actorkit:RunReference.signal"]
+    method = surface.releases()["0.9.0"]["name actorkit:RunReference.signal"]
     assert list(surface.entry_breaks(method, signal)) == []
     method["parameters"].append(["urgent", "keyword_only", "optional"])
     assert list(surface.entry_breaks(method, signal)) == ["the parameter urgent is gone"]
@@ -72,17 +72,10 @@ def test_a_removed_flag_and_a_new_required_option_are_noticed():
     ],
 )
 def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys, monkeypatch):
-    monkeypatch.setattr(surface, "RETIRED", {})
-    released = surface.releases()["0.1.1"]
-    assert surface.check({"0.1.1": released}, released) == 0
-    assert surface.check({"0.1.1": released}, {key: value for key, value in released.items() if key != path}) == 1
-    assert f"0.1.1: {path}: is gone" in capsys.readouterr().out
-
-
-def test_a_retired_entry_is_excused_only_while_it_is_gone():
-    old, retired = {"pytest --a": {"kind": "pytest"}}, {"pytest --a: is gone": "--b"}
-    assert surface.problems(old, {}, retired) == []
-    assert "is not broken" in surface.problems(old, old, retired)[0]
+    released = surface.releases()["0.9.0"]
+    assert surface.check({"0.9.0": released}, released) == 0
+    assert surface.check({"0.9.0": released}, {key: value for key, value in released.items() if key != path}) == 1
+    assert f"0.9.0: {path}: is gone" in capsys.readouterr().out
 
 
 class Base:
@@ -116,22 +109,10 @@ class Derived(Base):
 
 def test_a_record_leaves_out_internal_members(monkeypatch):
     monkeypatch.setattr(inventory, "_is_ours", lambda value: value in (Base, Derived))
-    base = json.loads(surface.record_text(described(Base), {}))
-    derived = json.loads(surface.record_text(described(Derived), {}))
+    base = json.loads(surface.record_text(described(Base)))
+    derived = json.loads(surface.record_text(described(Derived)))
     assert list(base) == ["name actorkit:f", "name actorkit:f.name"]
     assert list(derived) == ["name actorkit:f", "name actorkit:f.name", "name actorkit:f.close"]
-
-
-def test_an_internal_member_that_a_release_has_recorded_stays_checked(monkeypatch):
-    path = "name actorkit.cluster:Cluster.without_older_s"
-    wanted = [("actorkit.cluster", "Cluster")]
-    released = {path: surface.releases()["0.8.0"][path]}
-    found = dict(inventory.names(wanted))
-    assert surface.breaks(released, found) == []
-    assert path not in json.loads(surface.record_text(found, {}))
-    assert json.loads(surface.record_text(found, released))[path] == released[path]
-    monkeypatch.delattr("actorkit.cluster.Cluster.without_older_s")
-    assert surface.breaks(released, dict(inventory.names(wanted))) == [f"{path}: is gone"]
 
 
 def test_the_examples_import_only_public_names():

@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 import pkgutil
 import re
-from typing import get_args
 
 import click
 import msgspec
@@ -15,9 +14,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import actorkit
 from actorkit import ActorSystem, SystemSettings
-from actorkit._retired_settings import retired_defaults
 from actorkit.cli.main import main
-from actorkit.journal.records import Feature
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
@@ -39,10 +36,9 @@ def defaults(of):
     fields_of = dataclasses.fields if dataclasses.is_dataclass(of) else msgspec.structs.fields
     for field in fields_of(of):
         value = getattr(of, field.name)
-        if field.name not in retired_defaults(type(of)):
-            yield type(of).__name__, field.name, value
-            if type(value).__name__.endswith("Settings"):
-                yield from defaults(value)
+        yield type(of).__name__, field.name, value
+        if type(value).__name__.endswith("Settings"):
+            yield from defaults(value)
 
 
 def test_every_setting_is_listed_with_its_default_and_meaning():
@@ -117,7 +113,6 @@ def test_every_public_name_is_on_its_modules_page():
     assert "\n## EntityContext\n" in pages["returned"]
     assert "- `async leave(*, after_s: float = 0.0) -> None` — Hand off all shards" in pages["actorkit"]
     assert "  - `after_s`: Seconds to wait" in pages["actorkit"]
-    assert "own_all_shards" not in pages["actorkit"], "it is deprecated"
     assert "[`Rejected`](actorkit.md#rejected)" in pages["actorkit.errors"]
     assert [name for name, text in pages.items() if str(PROJECT) in text or " at 0x" in text] == []
 
@@ -204,11 +199,6 @@ def test_the_files_and_methods_on_the_architecture_page_exist():
     assert methods
     for module, method in methods:
         assert callable(pkgutil.resolve_name(f"actorkit.{module.replace('/', '.')}:{method}"))
-
-
-def test_the_rollback_table_lists_every_feature_that_marks_a_journal():
-    table = CURRENT[DOCS / "reference" / "compatibility.md"].partition("| feature |")[2].partition("\n\n")[0]
-    assert sorted(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)) == sorted(get_args(Feature))
 
 
 def test_every_command_and_option_is_listed():

@@ -5,14 +5,11 @@ import gzip
 import json
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import pytest
 
 from actorkit import Deleted
 from actorkit.cli.api_server import ApiServer
-from actorkit.cluster import Cluster, Member
-from actorkit.ids import NodeId
 from tests.http.servers import client_of, on_both, problem
 from tests.http.shop import Cart, Put, by_header, shop_api
 from tests.support.programs import directory_of
@@ -118,22 +115,3 @@ async def test_a_generated_python_client_fills_a_cart_and_reads_a_page(serve, tm
     options = ["--path=openapi.json", "--config=config.json", "--meta=none", "--output-path=shop", "--fail-on-warning"]
     await python("-m", "openapi_python_client", "generate", *options)
     assert await python("-c", VISIT, str(http.base_url)) == "{'a/b': 2}\n"
-
-
-async def test_a_quoted_key_finds_an_attempt_that_was_running_when_the_last_old_node_left(system, http, monkeypatch):
-    first_attempts = []
-
-    async def finish_first_attempt(wait_s):
-        with monkeypatch.context() as earlier:
-            earlier.setattr(Cluster, "too_old", [Member(NodeId("old", "1"), "old:1", protocol=4)])
-            first_attempts.append(await put())
-
-    async def put():
-        return (await http.post("/cart/1/put", json={"item": "fig"}, headers={"Idempotency-Key": '"k"'})).json()
-
-    monkeypatch.setattr(system.clustering.cluster, "without_older_s", lambda protocol: 1.0)
-    monkeypatch.setattr(
-        "actorkit.http.keys.asyncio", SimpleNamespace(sleep=finish_first_attempt, timeout=asyncio.timeout)
-    )
-    assert await put() == 1
-    assert first_attempts == [1]

@@ -261,7 +261,6 @@ class ScriptedJournal:
 def settings(**changes: Any) -> SystemSettings:
     """The defaults, with changes given by name to whichever part has a setting of that name."""
     parts: dict[str, Any] = {
-        # First, because ShardingSettings still accepts and ignores a deprecated lease_s.
         "cluster": ClusterSettings,
         "persistence": PersistenceSettings,
         "sharding": ShardingSettings,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from typing import Any
 
 import pytest
 
@@ -34,13 +33,6 @@ class ContextProbe(PersistentActor[ProbeState, Probed]):
     def has_one_context(self) -> bool:
         return self.context is self.context
 
-    @command
-    def use_internals(self) -> list[str]:
-        self.emit(Probed())
-        self.delete()
-        context: Any = self.context
-        return [context.call.handler.name, str(len(context.events)), context.feature, str(context.over)]
-
 
 async def test_the_context_offers_only_the_members_for_users(nodes: Nodes) -> None:
     system = await nodes.start()
@@ -51,16 +43,6 @@ async def test_the_context_offers_only_the_members_for_users(nodes: Nodes) -> No
 async def test_a_handler_has_one_context(nodes: Nodes) -> None:
     system = await nodes.start()
     assert await system.get(ContextProbe, "a").has_one_context()
-
-
-@pytest.mark.thorough
-async def test_the_internal_members_of_earlier_releases_work_and_warn(nodes: Nodes) -> None:
-    system = await nodes.start()
-    with pytest.warns(DeprecationWarning, match=r"0\.3\.0") as caught:
-        assert await system.get(ContextProbe, "a").use_internals() == ["use_internals", "2", "deletion", "False"]
-    named = {str(each.message).split()[0] for each in caught}
-    assert named == {"context.call", "context.events", "context.feature", "context.over"}
-    assert {each.filename for each in caught} == {__file__}
 
 
 def test_ids_are_unique_across_blocks() -> None:

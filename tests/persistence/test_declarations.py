@@ -194,8 +194,8 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
             gone = go
 
 
-def test_an_async_handler_is_deprecated_and_an_async_generator_is_refused() -> None:
-    with pytest.warns(DeprecationWarning, match=r"Waiting\.go .*async def"):
+def test_an_async_handler_is_refused() -> None:
+    with pytest.raises(DeclarationError, match=r"Waiting\.go .*async def"):
 
         class Waiting(PersistentActor[Door, Opened]):
             @command

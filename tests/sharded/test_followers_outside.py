@@ -1,24 +1,13 @@
 """Followers in other threads, and beside a real node of release 0.7.0."""
 
 import asyncio
-from contextlib import aclosing, closing
+from contextlib import closing
 
 import pytest
 
-from actorkit import ActorFailed, ActorSystem, Client, ShardedActor, Unavailable, command, query
-from tests.compatibility.history import unpack_release
-from tests.compatibility.old_programs import OLD_NODE, old
+from actorkit import ActorFailed, ActorSystem, Client, ShardedActor, command, query
 from tests.sharded.followed import Follower, Stage, departures
 from tests.support.waiting import PATIENCE_S, block_until, until
-
-TOPIC = """
-from actorkit import ShardedActor, query
-
-class Newsroom(ShardedActor):
-    @query
-    def news(self) -> int:
-        return 0
-"""
 
 
 class Newsroom(ShardedActor):
@@ -55,30 +44,6 @@ async def test_a_thread_cannot_publish():
     async with ActorSystem(shards=4) as system:
         with pytest.raises(ActorFailed, match="call_soon_threadsafe"):
             await system.get(Newsroom, "n").post_from_a_thread()
-
-
-@pytest.mark.slow
-@pytest.mark.old_release
-@pytest.mark.timeout(300)
-async def test_an_owner_of_0_7_0_is_named_and_gets_no_new_message(tmp_path):
-    async def first(id):
-        async with aclosing(system.get(Newsroom, id).news.options(deadline_s=60).follow()) as updates:
-            return (await anext(updates)).value
-
-    url = f"sqlite:///{tmp_path}/journal.db"
-    ids = [str(number) for number in range(40)]
-    async with old(unpack_release("0.7.0", tmp_path / "0.7.0"), TOPIC + OLD_NODE, url) as node:
-        assert node.ready, node.said
-        async with ActorSystem(url, entities=[Newsroom]) as system:
-            await system.served()
-            ends = await asyncio.gather(*map(first, ids), return_exceptions=True)
-            assert {type(end) for end in ends} == {int, Unavailable}
-            assert all("Upgrade all nodes" in str(end) for end in ends if end != 0)
-
-            node.stdin.close()
-            await until(lambda: len(system.region.served_shards) == len(system.region.shards))
-            assert await asyncio.gather(*map(first, ids)) == [0] * len(ids)
-            assert b"message_dropped" not in await node.stdout.read()
 
 
 @pytest.mark.thorough

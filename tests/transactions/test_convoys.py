@@ -766,55 +766,13 @@ def test_slow_handlers_neither_block_the_loop_nor_run_again_and_again(slow):
 # --------------------------------------------------------------------------------------------------- the journal's mark
 
 
-class Upgraded(SlowJournal):
-    async def convoys_by_default(self):
-        return False
-
-
-async def test_an_upgraded_journal_keeps_its_rollback_and_says_once_that_convoys_would_help(actor_system):
-    shop = await open_shop(actor_system, inner=Upgraded())
-    with capture_logs() as logs:
-        await shop.sell(1, 5)
-        assert logs == []
-        for _ in range(2):
-            assert {type(each) for each in await shop.sell(10, 2)} == {tuple}
-            await asyncio.sleep(11)
-    [warning] = [each for each in logs if each["log_level"] == "warning"]
-    assert warning["event"] == "transaction.convoys_off"
-    assert "PersistenceSettings.convoys" in warning["remedy"]
-    assert "convoys" not in await shop.journal.features()
-    assert all(record_in(each.outcome).follows is None for each in await stored(shop.journal))
-
-    # As another node does.
-    await shop.journal.use_feature("convoys")
-    await shop.sell(10, 2)
-    assert shop.counters.convoys
-
-
-async def test_a_burst_on_an_upgraded_journal_sends_an_old_owner_no_call_of_a_convoy(actor_system, monkeypatch):
-    """A node whose call an owner cannot accept takes its shards before its start-up has ended."""
-    shop = await open_shop(actor_system, inner=Upgraded())
-    region = shop.system.region
-    handlers = set()
-
-    def begin(call):
-        handlers.add(call.handler.name)
-        return region.begin(call)
-
-    monkeypatch.setattr(region._coordinator.departures, "_begin", begin)
-    # More than can have a turn at once, so that some get theirs after the journal's answer.
-    assert {type(each) for each in await asyncio.gather(*shop.orders(300, deadline_s=60))} == {tuple}
-    assert handlers == set()
-
-
-@pytest.mark.parametrize(("journal", "convoys"), [(Upgraded, True), (SlowJournal, False)])
+@pytest.mark.parametrize(("journal", "convoys"), [(SlowJournal, True), (SlowJournal, False)])
 async def test_the_setting_decides_in_any_journal(actor_system, journal, convoys):
     shop = await open_shop(actor_system, inner=journal(), convoys=convoys)
     with capture_logs() as logs:
         await shop.sell(10, 2)
     assert [each for each in logs if each["log_level"] == "warning"] == []
     assert bool(shop.counters.convoys) == convoys
-    assert ("convoys" in await shop.journal.features()) == convoys
 
 
 async def test_a_store_that_does_not_join_appends_gets_no_convoy(actor_system):
@@ -824,10 +782,3 @@ async def test_a_store_that_does_not_join_appends_gets_no_convoy(actor_system):
     shop = await open_shop(actor_system, inner=Custom(), convoys=True)
     assert {type(each) for each in await shop.sell(10, 2)} == {tuple}
     assert not any(each.is_joined for batch in shop.journal.batches for each in batch)
-
-
-async def test_orders_run_alone_while_the_journal_cannot_be_marked(actor_system):
-    shop = await open_shop(actor_system)
-    shop.journal.on_read = lambda name: JournalUnavailable("down") if name == "use_feature" else None
-    assert {type(each) for each in await shop.sell(10, 2)} == {tuple}
-    assert shop.counters.convoys == 0

@@ -151,7 +151,6 @@ async def test_capacity_follows_the_slots_of_the_workers(actor_system):
         assert await system.get(pl_fan, "b")(20) == 20
     assert (seen.peak[None], len(seen.starts), await tickets(system)) == (2, 40, (0, 0))
     assert not (await state_of(system)).workers
-    assert "workers" in await system.store.features()
 
 
 async def test_priority_comes_first_and_then_keys_take_turns(actor_system):

@@ -60,15 +60,3 @@ def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     assert play(released, tmp_path, "start", "changed_rules.py") == [["2.66", "cancelled"], ["waiting"] * 4]
     [key], _ = play(PROJECT, tmp_path, "continue", "changed_rules.py")
     assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
-
-
-@pytest.mark.old_release
-def test_after_a_rollback_0_7_0_holds_the_runs_that_it_would_misread_and_keeps_step_keys(tmp_path):
-    released = unpack_release("0.7.0", tmp_path / "0.7.0")
-    assert play(PROJECT, tmp_path, "start", "changed_rules.py") == [["2.67"], ["waiting"] * 4]
-    effects, ends = play(released, tmp_path, "continue", "changed_rules.py")
-    assert ends[:2] == ["held", "held"]
-    # It cuts the cleanup short, as it always has.
-    [cancelled, key] = effects
-    assert cancelled == "cancelled"
-    assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["accepted", "2.67", "went on", "renewed"]]

@@ -46,7 +46,7 @@ UNLISTED: Final[tuple[Feature, ...]] = (
 SUPPORTED: Final = {each: _SUPPORTS.format(each) for each in get_args(Feature) if each not in UNLISTED}
 """The later features, each with its entry in ``Member.supports``. The triggers find an entry among the bytes."""
 _SINCE_0_9: Final[tuple[Feature, ...]] = ("convoys", "compact_transactions")
-"""Each node marks these at its start. The first locks old releases out, and the second tells 0.9.0 to write compactly."""
+"""Marked at each start. The first locks old releases out, and the second tells 0.9.0 to write compactly."""
 _PAIR: Final = b"\x92"
 _OLD_RELEASES: Final[Mapping[bytes, tuple[Feature, ...]]] = {
     b"\x92\x98": (),
