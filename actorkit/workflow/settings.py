@@ -78,12 +78,6 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     its pool. Use the same value on all nodes.
     """
 
-    keys_by_arguments: bool | None = None
-    """Whether the step keys of new runs include the journal's id and the run's arguments. `False` gives the keys of
-    release 0.4.0, which follow from the run's id. `None` means `True`, unless release 0.1.1 has begun runs in the
-    journal: a rollback to it would change the keys. Open runs keep theirs. Use the same value on all nodes.
-    """
-
     def __post_init__(self) -> None:
         if self.pools not in ("auto", "workers", "local"):
             raise ConfigurationError(f"WorkflowSettings.pools is {self.pools!r}. Use 'auto', 'workers' or 'local'.")

@@ -321,7 +321,7 @@ def test_a_file_that_cannot_be_read_is_named(member):
         ("sharding.passivate_after_s", "inf", math.inf),
         ("sharding.entities_max_bytes", '"1.5Gi"', 3 << 29),
         ("persistence.snapshot_every_events", "0", 0),
-        ("workflows.keys_by_arguments", '"none"', None),
+        ("actors.handler_limit_s", '"none"', None),
         ("remoting.wire.depth_max", "20", 20),
     ],
 )

@@ -18,6 +18,7 @@ from actorkit.testing.systems import ALONE
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.state import PoolState
 from actorkit.workflow.events import Attempts, Waits
+from actorkit.workflow.model.identity import Keys
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
@@ -54,9 +55,14 @@ def test_events_and_calls_are_as_recorded():
 
 
 @pytest.mark.parametrize(("by_arguments", "ticket"), [(False, 4743310183085508190), (True, 4551360862428804153)])
-async def test_a_job_keeps_its_stream_its_options_and_the_id_of_its_ticket(actor_system, by_arguments, ticket):
+async def test_a_job_keeps_its_stream_its_options_and_the_id_of_its_ticket(
+    actor_system, monkeypatch, by_arguments, ticket
+):
     """A release that derived another id from a stored history would start each running step again."""
-    workflows = WorkflowSettings(pools="workers", keys_by_arguments=by_arguments)
+    if not by_arguments:
+        # Releases up to 0.9.0 could store such a history.
+        monkeypatch.setattr(RunEntity, "_first_keys", lambda *_, **__: Keys(seed=1, salted=False, removals=0))
+    workflows = WorkflowSettings(pools="workers")
     system = await actor_system(settings=msgspec.structs.replace(ALONE, workflows=workflows))
     await system.get(pinned_resize.options(key="k", priority=2).delayed(timedelta(seconds=1)), "a").start(3)
     await asyncio.sleep(2)

@@ -106,10 +106,9 @@ async def test_open_steps_keep_their_scoped_keys_through_an_upgrade_and_a_suppor
 
 PLAIN = """
 import asyncio, json, sys
-import actorkit
 from actorkit import ActorSystem, Run, step, step_key, workflow
 
-url, setting, *ids = sys.argv[1].split()
+url, cents, *ids = sys.argv[1].split()
 KEYS = {}
 
 @step
@@ -118,17 +117,13 @@ async def charge(id: str) -> None:
     raise OSError("the bank is away")
 
 @workflow
-async def pay(run: Run) -> None:
+async def pay(run: Run, cents: int) -> None:
     await charge(run.id)
 
 async def main():
-    options = {}
-    if setting != "default":
-        from actorkit.workflow.settings import WorkflowSettings
-        options["settings"] = actorkit.SystemSettings(workflows=WorkflowSettings(keys_by_arguments=setting == "on"))
-    async with ActorSystem(url, shards=1, **options) as system:
+    async with ActorSystem(url, shards=1) as system:
         for id in ids:
-            await system.get(pay, id).start()
+            await system.get(pay, id).start(int(cents))
             while id not in KEYS:
                 await asyncio.sleep(0.01)
     print(json.dumps({id: KEYS[id] for id in ids}))
@@ -138,19 +133,12 @@ asyncio.run(main())
 
 
 @pytest.mark.old_release
-async def test_a_journal_of_0_1_1_keeps_the_keys_of_that_release_until_a_setting_ends_that(tmp_path):
+async def test_in_a_journal_of_0_1_1_open_runs_keep_their_keys_and_new_ones_get_keys_by_arguments(tmp_path):
     release = unpack_release("0.1.1", tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"
-    await keys(release, url, "default old", PLAIN)
+    begun = await keys(release, url, "5 old", PLAIN)
     shutil.copy(tmp_path / "journal.db", tmp_path / "backup.db")
-    shutil.copy(tmp_path / "journal.db", tmp_path / "not-upgraded.db")
-    begun = await keys(PROJECT, url, "default new", PLAIN)
-    assert await keys(release, f"sqlite:///{tmp_path}/not-upgraded.db", "default new", PLAIN) == begun
-    assert await keys(PROJECT, f"sqlite:///{tmp_path}/backup.db", "on new", PLAIN) != begun
-
-
-@pytest.mark.long
-async def test_a_setting_gives_a_lost_run_of_0_4_0_its_keys_again(tmp_path):
-    release = unpack_release("0.4.0", tmp_path / "release")
-    lost = await keys(release, f"sqlite:///{tmp_path}/journal.db", "default lost", PLAIN)
-    assert await keys(PROJECT, f"sqlite:///{tmp_path}/empty.db", "off lost", PLAIN) == lost
+    upgraded = await keys(PROJECT, url, "5 old new", PLAIN)
+    restored = await keys(PROJECT, f"sqlite:///{tmp_path}/backup.db", "7 new", PLAIN)
+    assert upgraded["old"] == begun["old"]
+    assert restored["new"] != upgraded["new"]

@@ -71,15 +71,12 @@ def seed_after_pause(seed: int) -> int:
     return next_seed(seed, b"pause")
 
 
-def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
+def key_scope(at: int, seed: int) -> str:
     """Return the text that makes a history's step keys differ from those of other histories.
 
-    ``at`` is the sequence number at which the history begins. ``is_first_of_id`` means that the run's id has had no
-    earlier history, and that its keys leave out the seed.
+    ``at`` is the sequence number at which the history begins.
     """
-    if at == 1:
-        return ""
-    return "1" if is_first_of_id else f"1+{seed}"
+    return "" if at == 1 else f"1+{seed}"
 
 
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:

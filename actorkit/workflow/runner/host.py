@@ -50,7 +50,6 @@ from actorkit.workflow.runner.stalled_runs import StalledRuns
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.entity import RUN_CODEC
 from actorkit.workflow.storage.environment import RunEnvironment
-from actorkit.workflow.storage.key_policy import uses_arguments
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 
 _log = structlog.get_logger("actorkit.workflow")
@@ -160,7 +159,6 @@ class RunHost:
                 settings.requests_max,
                 Sweeper(region, self._tasks.begin, settings.call_deadline_s).begin,
                 journal_id(store),
-                uses_arguments(settings.keys_by_arguments, region.services.schemas.named(Began.event_name)),
             )
         )
         region.provide(workers)
