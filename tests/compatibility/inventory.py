@@ -22,7 +22,6 @@ import textwrap
 import time
 import urllib.error
 import urllib.request
-import warnings
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -138,8 +137,7 @@ def _members(path, value):
             if isinstance(member, classmethod | staticmethod):
                 member = member.__func__
             is_public = not name.startswith(("_", "test_")) or name in (*_DUNDERS, "__init_subclass__")
-            # A RemovedAttribute only raises an error.
-            if is_public and type(member).__name__ != "RemovedAttribute":
+            if is_public:
                 entry = _function(member) if inspect.isfunction(member) else _attribute(member)
                 if is_internal(docstrings.get(name)):
                     entry["internal"] = True
@@ -208,7 +206,7 @@ def unnamed_classes():
     context = importlib.import_module("actorkit").PersistentActor.context.fget
     yield from _members("object context", getattr(sys.modules[context.__module__], context.__annotations__["return"]))
     commands = importlib.import_module("actorkit.persistence.commands")
-    yield from _members("object method", getattr(commands, "Method", None) or commands.Call)
+    yield from _members("object method", commands.Method)
 
 
 def commands(path, command):
@@ -228,20 +226,9 @@ def commands(path, command):
 
 
 def command_lines():
-    service = "examples.capacity_service"
-    # Earlier releases had both in other modules.
-    for path, attribute, modules in (
-        ("actorkit", "main", ("actorkit.cli.main", "actorkit.cli")),
-        (
-            "capacity_service",
-            "cli",
-            (f"{service}.process.command_line", f"{service}.command_line", f"{service}.__main__"),
-        ),
-    ):
-        for module in modules:
-            with suppress(ModuleNotFoundError):
-                yield from commands(path, getattr(importlib.import_module(module), attribute))
-                break
+    yield from commands("actorkit", importlib.import_module("actorkit.cli.main").main)
+    service = importlib.import_module("examples.capacity_service.process.command_line")
+    yield from commands("capacity_service", service.cli)
 
 
 def settings(path, value):
@@ -268,11 +255,8 @@ def pytest_plugin():
             return None, args
 
     plugin, parser = importlib.import_module("pytest_actorkit"), Parser()
-    if hasattr(plugin, "pytest_load_initial_conftests"):
-        config = SimpleNamespace(known_args_namespace=SimpleNamespace(file_or_dir=[]))
-        list(plugin.pytest_load_initial_conftests(config, parser, ["--help"]))
-    else:
-        plugin.pytest_addoption(parser)
+    config = SimpleNamespace(known_args_namespace=SimpleNamespace(file_or_dir=[]))
+    list(plugin.pytest_load_initial_conftests(config, parser, ["--help"]))
     fixtures = re.findall(r"@pytest\.fixture.*\n(?:async )?def (\w+)", inspect.getsource(plugin))
     return [(f"pytest {name}", {"kind": "pytest"}) for name in (*parser.flags, *fixtures)]
 
@@ -301,22 +285,17 @@ def _request(method, url, token):
 
 
 @contextmanager
-def running_service(project, flags):
+def running_service(project):
     """Run a node of the capacity service, and yield the URLs of its ports."""
     with tempfile.TemporaryDirectory() as directory, socket.socket() as free:
-        Path(directory, "tokens").write_text("operator\n")
         command = [sys.executable, "-m", "examples.capacity_service", "node", "--shards", "2"]
         command += ["--http", "127.0.0.1:0", "--remoting", "127.0.0.1:0"]
-        urls = {}
-        if "--operator-tokens" in flags:
-            command += ["--operator-tokens", "tokens"]
-        if "--operations" in flags:
-            # Bound but not listening, this socket keeps other programs from getting the port meanwhile.
-            free.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            free.bind(("127.0.0.1", 0))
-            address = f"127.0.0.1:{free.getsockname()[1]}"
-            command += ["--operations", address]
-            urls["operations"] = f"http://{address}"
+        # Bound but not listening, this socket keeps other programs from getting the port meanwhile.
+        free.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        free.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+        command += ["--operations", address]
+        urls = {"operations": f"http://{address}"}
         variables = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
         log = Path(directory, "log")
         with (
@@ -338,15 +317,13 @@ def running_service(project, flags):
                 while _request("GET", f"{urls['service']}/health/ready", "")[0] != 200:
                     assert time.monotonic() < until_s, f"The capacity service is not ready:\n{log.read_text()}"
                     time.sleep(0.05)
-                token = ""
-                if "operations" in urls:
-                    printer = [sys.executable, "-c", "from actorkit.cli.main import main; main()", "journal", "token"]
-                    token = subprocess.check_output(
-                        [*printer, "--journal", "sqlite:///capacity.db"],
-                        cwd=directory,
-                        env={**variables, "PYTHONPATH": str(project)},
-                        text=True,
-                    ).strip()
+                printer = [sys.executable, "-c", "from actorkit.cli.main import main; main()", "journal", "token"]
+                token = subprocess.check_output(
+                    [*printer, "--journal", "sqlite:///capacity.db"],
+                    cwd=directory,
+                    env={**variables, "PYTHONPATH": str(project)},
+                    text=True,
+                ).strip()
                 yield urls, token
             finally:
                 node.terminate()
@@ -356,9 +333,9 @@ def running_service(project, flags):
                     node.kill()
 
 
-def http(project, flags, paths):
+def http(project, paths):
     """Yield the routes and metrics of a running node. The 405 response to OPTIONS lists a route's methods."""
-    with running_service(project, flags) as (urls, token):
+    with running_service(project) as (urls, token):
         for port, url in urls.items():
             for path in sorted(paths):
                 status, headers, _ = _request("OPTIONS", url + path.replace("{}", "x"), token)
@@ -380,13 +357,10 @@ def http(project, flags, paths):
 
 def surface(project, wanted=None, paths=None):
     """Return the surface. ``wanted`` names and ``paths`` default to those that ``project`` makes public."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)
-        entries = dict(names(sorted(public_names(project) if wanted is None else wanted)))
+    entries = dict(names(sorted(public_names(project) if wanted is None else wanted)))
     entries.update([*unnamed_classes(), *command_lines(), *pytest_plugin(), *environment(project)])
     entries.update(settings("SystemSettings", importlib.import_module("actorkit").SystemSettings()))
-    flags = {path.split()[-1] for path in entries if path.startswith("cli capacity_service node ")}
-    entries.update(http(project, flags, paths_in(project) if paths is None else paths))
+    entries.update(http(project, paths_in(project) if paths is None else paths))
     return dict(sorted(entries.items()))
 
 

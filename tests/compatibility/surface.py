@@ -1,9 +1,9 @@
-"""Fails when a public name, parameter, flag, route, metric or setting of a release has disappeared.
+"""Fails when a public name, parameter, flag, route, metric or setting of the previous release has disappeared.
 
-    python -m tests.compatibility.surface                    # check the working tree against all releases
-    python -m tests.compatibility.surface --record VERSION   # add a release to surfaces/
+    python -m tests.compatibility.surface                    # check the working tree
+    python -m tests.compatibility.surface --record VERSION   # replace surface.json with that release's surface
 
-``inventory`` lists a surface. A record leaves out what is marked as internal. For an intended break, delete its lines.
+``inventory`` lists a surface, and ``breaks`` lists the intended breaks. A record leaves out what is marked as internal.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ import tempfile
 from pathlib import Path
 
 from tests.compatibility import inventory
-from tests.compatibility.history import unpack_release
+from tests.compatibility.breaks import INTENDED
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 
 PROJECT = Path(__file__).parents[2]
-SURFACES = Path(__file__).parent / "surfaces"
+RECORD = Path(__file__).with_name("surface.json")
 _POSITIONAL = ("positional_only", "positional_or_keyword")
 
 
@@ -86,29 +87,40 @@ def breaks(old, new):
     return lines
 
 
-def releases():
-    return {file.stem: json.loads(file.read_text()) for file in sorted(SURFACES.glob("*.json"))}
+def problems(found, intended, changelog):
+    """Return the breaks that are not intended, the patterns that match no break, and the missing changelog lines."""
+    patterns = [pattern for listed in intended.values() for pattern in listed]
+    unlisted = [line for line in found if not any(re.fullmatch(pattern, line) for pattern in patterns)]
+    stale = [pattern for pattern in patterns if not any(re.fullmatch(pattern, line) for line in found)]
+    unexplained = [words for words in intended if words not in changelog]
+    return [
+        *unlisted,
+        *(f"breaks.py lists {pattern!r}, which is not broken: remove it" for pattern in stale),
+        *(f"breaks.py quotes {words!r}, which the changelog lacks since {PREVIOUS_RELEASE}" for words in unexplained),
+    ]
+
+
+def released():
+    return json.loads(RECORD.read_text())
 
 
 def working_tree(recorded):
-    """Return the working tree's surface, for the names and paths that the recorded releases have."""
-    entries = [path for surface in recorded.values() for path in surface]
-    wanted = {found.groups() for path in entries if (found := re.fullmatch(r"name ([\w.]+):(\w+)", path))}
-    return inventory.surface(PROJECT, wanted, {path.split()[-1] for path in entries if path.startswith("route ")})
+    """Return the working tree's surface, for the names and paths that the record has."""
+    wanted = {found.groups() for path in recorded if (found := re.fullmatch(r"name ([\w.]+):(\w+)", path))}
+    return inventory.surface(PROJECT, wanted, {path.split()[-1] for path in recorded if path.startswith("route ")})
 
 
-def check(recorded, current):
-    """Print the result for each release, and return the exit status."""
-    status = 0
-    for release, surface in recorded.items():
-        found = breaks(surface, current)
-        for line in found:
-            print(f"{release}: {line}")
-        print(f"{release}: {len(found)} breaks in {len(surface)} entries")
-        status |= bool(found)
-    if status:
-        print("Restore these, or add an upgrade step to the changelog and delete their lines from the record.")
-    return status
+def check(recorded, current, intended):
+    """Print the result, and return the exit status."""
+    changelog = (PROJECT / "CHANGELOG.md").read_text(encoding="utf-8").partition(f"\n## {PREVIOUS_RELEASE} ")[0]
+    found = breaks(recorded, current)
+    lines = problems(found, intended, changelog)
+    if lines:
+        print(*lines, sep="\n")
+        print("Undo each break, or add its step to the changelog and list it in tests/compatibility/breaks.py.")
+        return 1
+    print(f"{PREVIOUS_RELEASE}: {len(found)} intended breaks in {len(recorded)} entries")
+    return 0
 
 
 def record_text(found):
@@ -126,7 +138,7 @@ def record(version):
         release = unpack_release(version, Path(directory))
         command = [sys.executable, "-P", inventory.__file__]
         text = subprocess.check_output(command, cwd=release, env={**os.environ, "PYTHONPATH": str(release)}, text=True)
-    (SURFACES / f"{version}.json").write_text(record_text(json.loads(text)))
+    RECORD.write_text(record_text(json.loads(text)))
 
 
 def main():
@@ -134,8 +146,8 @@ def main():
     parser.add_argument("--record", metavar="VERSION")
     if version := parser.parse_args().record:
         return record(version)
-    recorded = releases()
-    return check(recorded, working_tree(recorded))
+    recorded = released()
+    return check(recorded, working_tree(recorded), INTENDED)
 
 
 if __name__ == "__main__":

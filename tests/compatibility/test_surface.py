@@ -48,7 +48,7 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
 
 def test_a_property_that_returns_a_callable_is_compared_like_a_method():
     signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
-    method = surface.releases()["0.9.0"]["name actorkit:RunReference.signal"]
+    method = surface.released()["name actorkit:RunReference.signal"]
     assert list(surface.entry_breaks(method, signal)) == []
     method["parameters"].append(["urgent", "keyword_only", "optional"])
     assert list(surface.entry_breaks(method, signal)) == ["the parameter urgent is gone"]
@@ -71,11 +71,21 @@ def test_a_removed_flag_and_a_new_required_option_are_noticed():
         "object context.new_id",
     ],
 )
-def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys, monkeypatch):
-    released = surface.releases()["0.9.0"]
-    assert surface.check({"0.9.0": released}, released) == 0
-    assert surface.check({"0.9.0": released}, {key: value for key, value in released.items() if key != path}) == 1
-    assert f"0.9.0: {path}: is gone" in capsys.readouterr().out
+def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys):
+    released = surface.released()
+    assert surface.check(released, released, {}) == 0
+    assert surface.check(released, {key: value for key, value in released.items() if key != path}, {}) == 1
+    assert f"{path}: is gone" in capsys.readouterr().out
+
+
+def test_an_intended_break_needs_its_line_in_the_changelog_and_must_be_a_break():
+    found = ["pytest --a: is gone"]
+    intended = {"`--a` is gone": ["pytest --a: .*"]}
+    assert surface.problems(found, intended, "- `--a` is gone. Use `--b`.") == []
+    (unexplained,) = surface.problems(found, intended, "- `--b` is new.")
+    assert "changelog" in unexplained
+    (stale,) = surface.problems([], intended, "- `--a` is gone. Use `--b`.")
+    assert "is not broken" in stale
 
 
 class Base:
