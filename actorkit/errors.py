@@ -266,7 +266,7 @@ class Overloaded(CallError):
         limit: The limit that was reached, in the unit of the setting.
         retry_after_s: The suggested wait before a retry, in seconds.
         setting: What to raise: a setting such as `"PersistenceSettings.calls_max"`, or in an overload the resource that
-            is short, such as `"the number of nodes"`. Empty if the error came from a node of an older release.
+            is short, such as `"the number of nodes"`.
     """
 
     retryable = True

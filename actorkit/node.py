@@ -736,7 +736,6 @@ class ActorSystem:
             idempotency_key: Makes a repeated call take effect once.
 
         Raises:
-            ConfigurationError: A node of release 0.2.0 or earlier is running.
             CallError: The pause could not be confirmed. It is safe to repeat the call.
         """
         self._check_here()

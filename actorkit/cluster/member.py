@@ -49,7 +49,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     release: str = ""
     """The node's version of actorkit; empty for 0.2.0 and earlier."""
     supports: tuple[str, ...] = ()
-    """The journal features since 0.3.0 that the node supports, such as `actorkit.supports.compact_transactions;`."""
+    """The journal features that the node lists as supported, such as `actorkit.supports.compact_transactions;`."""
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()

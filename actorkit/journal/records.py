@@ -44,17 +44,16 @@ Feature: TypeAlias = Literal[
     "packing",
     "partitions",
     "release_0_5",
+    "release_0_10",
     "retention",
     "steering",
     "transactions",
     "workers",
 ]
-"""A journal feature that an earlier release would misread.
+"""A mark on a journal. A release that does not know its name cannot open that journal.
 
-Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
-``compact_transactions``, ``convoys`` and ``release_0_5``. Every release up to 0.8.0 misreads ``convoys``.
-``release_0_5`` has no data of its own: a program uses it to lock out its releases that ran on actorkit 0.4.0 or
-earlier.
+A node sets ``convoys`` and ``compact_transactions`` at its start. Most others record that the journal may have a kind
+of data. ``release_0_5`` and ``release_0_10`` have no data: they only keep out the releases before those.
 """
 
 

@@ -222,7 +222,7 @@ class LimitEntity(
                 self._observe(ticket)
             self.emit(Observed(tuple(ticket.id for ticket in due)))
         if state.waiting and now_us - state.active_us >= _POLL_MAX_US and not turns.passed_over:
-            # A node of release 0.1.1 ends a run without notifying its observers.
+            # A run's notification may be lost, for example if an operator drops its dead letter.
             first = now_us // _POLL_MAX_US * _POLLED_MAX % max(len(state.holders), 1)
             for ticket in islice(state.holders.values(), first, first + _POLLED_MAX):
                 self._observe(ticket)

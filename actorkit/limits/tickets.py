@@ -50,10 +50,6 @@ class KeyState(msgspec.Struct, array_like=True, gc=False):
     full_us: int = 0
 
 
-# Expiry adds fields and no event classes, so that a node of 0.2.0 can still read the limit.
-# ``Overridden`` needs the journal feature "steering".
-
-
 class Configured(Event):
     rules: Rules
     at_us: int

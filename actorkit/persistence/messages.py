@@ -40,7 +40,7 @@ BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {BEAT.name: BEAT}
 """Commands that the reminders of any entity may call, although no class declares them."""
 
 ACTOR_COMMAND: Final = "actorkit.actor."
-"""Precedes the command's name in a reminder of a sharded actor. Release 0.6.0 keeps retrying such a reminder."""
+"""Precedes the command's name in a reminder of a sharded actor."""
 RING_NAME: Final = "actorkit.reminder"
 """The built-in handler with which a sharded actor receives its reminders; see ``sharded.reminders``."""
 
@@ -122,8 +122,7 @@ def posted_arguments(call: Call[Any]) -> str:
     """Return the JSON for a call's row in the inbox.
 
     Plain JSON would reorder a dict, drop a time zone's name and run validators twice. A node whose code lacks a new
-    optional parameter would refuse it too. So it is used only where it is exact. Releases 0.7.0 and 0.8.0 read no other
-    form, and dead-letter a packed row.
+    optional parameter would refuse it too. So it is used only where it is exact.
     """
     signature = call.handler.signature
     by_name = {each.name: value for each, value in zip(signature.parameters, call.args, strict=True)}

@@ -162,7 +162,7 @@ class Projections:
                     await prepare(self._journal, self._progress[output.name], output)
                 return
             except (SQLAlchemyError, OSError):
-                # A lock may time out, and release 0.1.1 creates tables without taking one.
+                # A lock may time out.
                 if attempt == _STARTS:
                     raise
                 await asyncio.sleep(0.1 * attempt)

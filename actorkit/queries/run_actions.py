@@ -102,7 +102,7 @@ async def act_on(
 
 
 async def retry(run: Target) -> Sequence[str]:
-    """Resumes a held run with the current code. Unlike ``resume``, it ends no pause, and old nodes support it."""
+    """Resumes a held run with the current code. Unlike ``resume``, it ends no pause."""
     status = await run.status(OPEN_PHASES)
     # Only a key makes the journal record a retry, and so its operator.
     run = run._replace(key=run.key or token_hex(16))

@@ -454,10 +454,7 @@ class Peering:
             del self._strangers[connection]
             if not self._is_routine_end(connection):
                 self.counters.handshakes_failed += 1
-                write = _log.info
-                if association.refused_for == RefusalReason.VERSION:
-                    write = _log.debug
-                write("remoting.handshake_failed", source=connection.link.source, why=why)
+                _log.info("remoting.handshake_failed", source=connection.link.source, why=why)
             return
         if peer is not None and self.open.get(peer.address) is connection:
             self._broken(connection, peer, why)

@@ -69,7 +69,7 @@ class Keeper(StateActor[S]):
     def save_with_reminders(
         self, ticket: Ticket, version: int, payload: bytes, reminders: list[tuple[str, int, bytes]]
     ) -> Ticket | None:
-        """Like ``save``, and apply each ``Reminder`` in the same commit. Release 0.6.0 answers ``Unavailable``."""
+        """Like ``save``, and apply each ``Reminder`` in the same commit."""
         if not self._is_latest(ticket):
             return None
         for name, at_us, call in reminders:

@@ -30,7 +30,7 @@ class Layout(IntEnum):
     """How much of its transaction a stored record describes."""
 
     FULL = 0
-    """All of it, with all replies. Only earlier releases have stored this."""
+    """All of it, with all replies. A transaction of queries answers with this, and earlier releases have stored it."""
     LISTING = 1
     """All shares and calls. Other entities' digests are empty, and so are their replies except ``None``.
 

@@ -83,14 +83,15 @@ class PoolService:
     async def _keep_syncing(self) -> None:
         while self._offered or self._placements.attempts:
             self._hurried.clear()
+            pause_s = SYNC_S
             try:
-                why_not, pause_s = "", SYNC_S
                 await self._sync()
             except (CallError, JournalError) as error:
-                why_not, pause_s = str(error), _HURRIED_S
-            if why_not and self._links.loop.time() - self._logged_s >= _LOG_EVERY_S:
-                self._logged_s = self._links.loop.time()
-                _log.warning("worker.pool_unavailable", pool=self._pool, why=why_not, hint="Running steps continue.")
+                pause_s = _HURRIED_S
+                if self._links.loop.time() - self._logged_s >= _LOG_EVERY_S:
+                    self._logged_s = self._links.loop.time()
+                    hint = "Running steps continue."
+                    _log.warning("worker.pool_unavailable", pool=self._pool, why=str(error), hint=hint)
             if self._offered or self._placements.attempts:
                 is_stopping = not self._offered or self._placements.unwanted
                 with suppress(TimeoutError):

@@ -22,7 +22,7 @@ def _is_settings(cls: object) -> bool:
 
 
 def _fields(cls: type) -> Iterator[tuple[str, str, str]]:
-    """Yields the name, the default as it is written, and the docstring. Deprecated fields are inherited, so absent."""
+    """Yields the name, the default as it is written, and the docstring."""
     [definition] = ast.parse(inspect.getsource(cls)).body
     for statement, following in itertools.zip_longest(definition.body, definition.body[1:]):
         if isinstance(statement, ast.AnnAssign):

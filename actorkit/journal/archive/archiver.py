@@ -115,7 +115,7 @@ async def archive_journal(
     """Move a journal's old records to its archive. Then clean the archive of records that retention has removed.
 
     Nodes may run meanwhile, and read archived records without a restart. It is safe to cancel or kill the call at any
-    point, and to repeat it. The first call that moves a record locks release 0.1.1 out of the journal.
+    point, and to repeat it.
 
     Args:
         store: An open SQLite or PostgreSQL journal, such as ``system.store``.
@@ -136,8 +136,8 @@ async def archive_journal(
             described in ``cleanup.problems``.
 
     Raises:
-        ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
-            release 0.1.1 is running, or the ``archive`` extra is not installed.
+        ConfigurationError: The age is too short, the location is invalid or differs from the stored one, or the
+            ``archive`` extra is not installed.
         JournalUnavailable: The database or the archive cannot be reached. Nothing is lost; call it again.
         JournalCorrupt: Records are missing or damaged, or the archive returned other data than was written.
     """

@@ -45,8 +45,6 @@ UNLISTED: Final[tuple[Feature, ...]] = (
 """The features of release 0.3.0, which heartbeats do not list. The triggers contain this list, so it never changes."""
 SUPPORTED: Final = {each: _SUPPORTS.format(each) for each in get_args(Feature) if each not in UNLISTED}
 """The later features, each with its entry in ``Member.supports``. The triggers find an entry among the bytes."""
-_SINCE_0_9: Final[tuple[Feature, ...]] = ("convoys", "compact_transactions")
-"""Marked at each start. The first locks old releases out, and the second tells 0.9.0 to write compactly."""
 _PAIR: Final = b"\x92"
 _OLD_RELEASES: Final[Mapping[bytes, tuple[Feature, ...]]] = {
     b"\x92\x98": (),
@@ -93,7 +91,9 @@ def lacks_of(store: Store) -> tuple[str, ...]:
 
 async def check_supported(store: Store) -> None:
     """Raise ``ConfigurationError`` if a node that owned shards of ``store`` would ignore its promises or partitions."""
-    features = await store.features() if lacks_of(store) else ()
+    if not lacks_of(store):
+        return
+    features = await store.features()
     if "partitions" in features:
         raise ConfigurationError(
             f"The journal has partitions, but the store {type(store).__name__} hides them. Use a built-in store, or a "
@@ -104,15 +104,6 @@ async def check_supported(store: Store) -> None:
             f"The journal uses transactions, but the store {type(store).__name__} lacks the part Promises, so this "
             "node would lose committed events. Add that part to the store, or use a built-in store."
         )
-
-
-async def lock_out_old_releases(store: Store) -> None:
-    """Keep 0.8.0 and earlier releases away from the journal. Raises ``ConfigurationError`` while one of them runs."""
-    if store.capabilities.multi_process:
-        used = await store.features()
-        for feature in _SINCE_0_9:
-            if feature not in used:
-                await store.use_feature(feature)
 
 
 def _misreads(record: bytes, feature: Feature) -> bool:
@@ -180,6 +171,9 @@ class FeatureMarker:
 
         Only the cluster knows how long its lease is. So if a newer member is listed, an old one has stopped when it
         has been removed. Otherwise nobody would remove it, and it has stopped when it has been silent for a while.
+
+        A node marks the ``SUPPORTED`` features before it joins, and has waited for the leases itself. The newer members
+        may all be dead then, so silence is enough.
         """
         old, _ = await self._old_members(feature)
         silent = {name: beats for name, beats, _ in old}
@@ -189,7 +183,7 @@ class FeatureMarker:
             await asyncio.sleep(_POLL_S)
             old, has_newer = await self._old_members(feature)
             check_stopped(feature, old, silent)
-            if not old or (polls >= _SILENT_POLLS and not has_newer):
+            if not old or (polls >= _SILENT_POLLS and (feature in SUPPORTED or not has_newer)):
                 return silent
         check_stopped(feature, old, {})
         return {}

@@ -16,16 +16,11 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-import structlog
-
-from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.parts import GapTables, parts_of
 from actorkit.journal.protocols import Row, Store
 from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.removal import Gap
-
-_log = structlog.get_logger("actorkit.journal")
 
 WINDOW: Final = 8_192
 _ROWS_MIN: Final = 32
@@ -114,11 +109,8 @@ async def pack_gaps(store: Store, boundaries: Mapping[int, int]) -> int:
     if (await store.features()).isdisjoint({"deletion", "retention"}):
         return 0
     count = 0
-    try:
-        for after, until in log_ranges({shard: (0, last) for shard, last in boundaries.items()}):
-            count += await _pack_range(store, tables, after, until)
-    except ConfigurationError as error:
-        _log.warning("journal.feature_unavailable", feature="packing", why=str(error))
+    for after, until in log_ranges({shard: (0, last) for shard, last in boundaries.items()}):
+        count += await _pack_range(store, tables, after, until)
     return count
 
 

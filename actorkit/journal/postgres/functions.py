@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from actorkit.journal.postgres import append, gap_pages, inbox, leases, members, outbox, removal, schemas, snapshots
+from actorkit.journal.postgres import append, gap_pages, inbox, leases, members, outbox, removal, schemas
 
 FUNCTIONS: Final = "".join(
-    part.FUNCTIONS for part in (members, leases, append, outbox, inbox, snapshots, schemas, removal, gap_pages)
+    part.FUNCTIONS for part in (members, leases, append, outbox, inbox, schemas, removal, gap_pages)
 )
 """The SQL that creates all server functions. It runs again after every migration, and replaces them."""

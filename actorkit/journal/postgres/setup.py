@@ -14,7 +14,6 @@ from actorkit.errors import ConfigurationError, NamespaceMismatch
 from actorkit.journal.engine.checks import check_finished, shards_of_new
 from actorkit.journal.engine.features import (
     FEATURES_OFFSET,
-    SUPPORTED,
     Heartbeats,
     check_stopped,
     features_in,
@@ -36,18 +35,11 @@ MOVED_PREFIX: Final = "moved_"
 """The prefix of the tables in the old copy of a partition that has moved."""
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
-_REVISIONS_FOR_FEATURES: Final = 6
-"""The number of ``REVISIONS`` that a journal needs before it can use a ``Feature`` that release 0.2.0 has too.
+_REVISIONS_FOR_FEATURES: Final = 12
+"""The number of ``REVISIONS`` that a journal needs before it can use a ``Feature``, and so before a node can start.
 
 The later revisions may be missing, for example because the database role cannot run them.
 """
-_REVISIONS_FOR_NEWER_FEATURES: Final[dict[Feature, int]] = {
-    "packing": 10,
-    "steering": 11,
-    "transactions": 10,
-    "workers": 10,
-    **dict.fromkeys(SUPPORTED, 12),
-}
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
         ELSE has_schema_privilege(to_regnamespace($1), 'CREATE') END"""
@@ -145,10 +137,11 @@ class Setup:
         await self._exists()
         meta = await self._meta()
         revision = await self._try_to_revise(meta.get("revision", 0))
-        if revision < _REVISIONS_FOR_NEWER_FEATURES.get(feature, _REVISIONS_FOR_FEATURES):
+        if revision < _REVISIONS_FOR_FEATURES:
             raise ConfigurationError(
-                f"{self._place} cannot use {feature} until its tables are upgraded. Run `actorkit journal upgrade` as "
-                "the owner of the tables, then try again."
+                f"{self._place} has revision {revision} of the journal's tables, and this program needs "
+                f"{_REVISIONS_FOR_FEATURES}. The role {await self._role()} could not upgrade them. Run `actorkit "
+                "journal upgrade` as the owner of the tables, then try again."
             )
         if meta_name(feature) not in meta:
             # These locks block joins, heartbeats and acquisitions until the commit. Then the triggers see the mark.
@@ -283,10 +276,7 @@ class Setup:
                 return len(REVISIONS)
             except asyncpg.PostgresError as error:
                 why = str(error)
-        hint = (
-            "The journal works without this revision. To apply it, run `actorkit journal upgrade` as the owner of the "
-            "tables."
-        )
+        hint = "Run `actorkit journal upgrade` as the owner of the tables."
         _log.warning("journal.upgrade_pending", place=self._place, why=why, hint=hint)
         return revision
 

@@ -32,9 +32,6 @@ class JournalFeatures:
 
     async def load(self) -> None:
         """Read the features that the journal already uses."""
-        parts = parts_of(self._store)
-        if parts.removals is None and parts.promises is None:
-            return
         for feature in await self._store.features():
             self._add(feature)
 
@@ -71,7 +68,7 @@ class JournalFeatures:
     async def turn_on(self, feature: Feature) -> str:
         """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""
         try:
-            if feature != "transactions" and parts_of(self._store).removals is None:
+            if feature in ("deletion", "retention") and parts_of(self._store).removals is None:
                 raise ConfigurationError(
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."

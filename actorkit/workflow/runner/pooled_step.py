@@ -94,8 +94,8 @@ class PooledStep(OpenStep):
         return id
 
     @property
-    def ticket(self) -> tuple[str, int] | None:
-        """The pool and the id of the current ticket, or ``None`` if the pool cannot have it."""
+    def ticket(self) -> tuple[str, int]:
+        """The pool and the id of the current ticket."""
         return self._on.pool, self._id
 
     @property
@@ -293,8 +293,7 @@ class PooledStep(OpenStep):
     def _return_ticket(self, *, with_outcome: bool) -> None:
         """Return the ticket with the next save, or with the save of the step's outcome."""
         del self._by_ticket[self._id]
-        if (ticket := self.ticket) is not None:
-            self.dispatcher.saver.return_ticket(ticket, self.step.key if with_outcome else "")
+        self.dispatcher.saver.return_ticket(self.ticket, self.step.key if with_outcome else "")
 
     # -------------------------------------------------------------------------------------------------------- the pool
 
@@ -323,6 +322,8 @@ class PooledStep(OpenStep):
         while self._end is None:
             try:
                 async with links.admission.of_stream(self._pool_stream):
+                    # ``Stopping`` waits for unknown attempts on workers only if the journal has this mark.
+                    await links.region.services.features.require("workers")
                     if self._may_act:
                         place: Place = await links.call(self._on.pool, name, *arguments, fence=self.dispatcher.fence)
                         self.why = ""

@@ -30,7 +30,7 @@ _CHILDREN_MAX: Final = 1_000
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
 """The shortest and the longest interval at which a waiting run polls its child runs.
 
-Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
+Polling is needed because a child's notification may be lost, for example if an operator drops its dead letter.
 """
 _USE_A_LIMIT: Final = "Replace a lock or semaphore that runs share, such as Agent(max_concurrency=...), with a Limit."
 _MOVE_IO: Final = "Move I/O, such as a query, into a function marked with @step."
@@ -113,7 +113,7 @@ def plan_wait(
         if since_us and since_us + SLOW_CLEANUP_US > now_us:
             timer_us = min(since_us + SLOW_CLEANUP_US, timer_us or NEVER_US)
     wake_us = _wake_us(steps, timer_us, now_us, waited_us=now_us - execution.loop.now_us)
-    tickets = tuple(filter(None, (step.ticket for step in queued)))
+    tickets = tuple(step.ticket for step in queued)
     return Passivate(wake_us, tuple(dict.fromkeys(steps.children)), tickets, why_held)
 
 
@@ -168,7 +168,7 @@ def plan_pause(
     )
     return {
         "wake_us": 0 if timer_us is None or timer_us >= NEVER_US else timer_us,
-        "tickets": tuple(filter(None, (step.ticket for step in queued))),
+        "tickets": tuple(step.ticket for step in queued),
         "leaves_limits": execution.permits is not None and not (execution.permits.held or is_ahead or stays_queued),
         "keeps_places": steps.keeps_places,
     }
