@@ -75,7 +75,7 @@ help:
 	@echo 'make test-core    run the fast and thorough tests of the core: entities, the cluster, the read model and the journal'
 	@echo 'make test-slow    run the thorough and slow tests: edge cases, real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-heavy   run the tests that take too much time for each change'
-	@echo 'make test-old-releases run the nodes and manuals of the releases before the previous one'
+	@echo 'make test-old-releases continue the data of the releases before the previous one, and keep their nodes out'
 	@echo 'make test-mutations break the product on purpose, and check that the tests notice'
 	@echo 'make test-outer-pythons test the details of CPython on $(OLDEST) and $(NEWEST)'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'

@@ -274,7 +274,7 @@ REVISIONS: Final = (
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the
-privileges for that, the node works without them.
+privileges for that, the node works without those after ``setup._REVISIONS_FOR_FEATURES``.
 """
 
 TABLES: Final = tuple(re.findall(r"CREATE TABLE (\w+)", "".join((*STEPS, *REVISIONS))))
