@@ -14,6 +14,7 @@ import subprocess
 import threading
 import time
 import uuid
+import zoneinfo
 from collections.abc import Callable
 from pathlib import Path
 from random import randint as draw
@@ -96,6 +97,16 @@ def test_what_reads_nothing_of_the_real_world_is_no_escape() -> None:
         assert datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC) < Later(2026, 1, 2, tzinfo=datetime.UTC)
         assert uuid.uuid5(uuid.NAMESPACE_DNS, "actorkit") == uuid.uuid5(uuid.NAMESPACE_DNS, "actorkit")
         logging.getLogger("actorkit.tests").warning("logging looks at the clock, and that is its business")
+
+
+def test_a_time_zone_is_a_constant_also_at_its_first_use() -> None:
+    with guarded(unnoted):
+        assert (
+            datetime.datetime(2026, 1, 1, tzinfo=zoneinfo.ZoneInfo.no_cache("Asia/Kolkata")).strftime("%z") == "+0530"
+        )
+        assert "Asia/Kolkata" in zoneinfo.available_timezones()
+        with pytest.raises(zoneinfo.ZoneInfoNotFoundError):
+            zoneinfo.ZoneInfo("Asia/Atlantis")
 
 
 def test_other_threads_go_on() -> None:

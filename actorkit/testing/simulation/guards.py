@@ -36,12 +36,12 @@ _HARMLESS = frozenset(
     {
         *("_pytest", "pytest", "pluggy", "pytest_timeout", "xdist", "execnet", "hypothesis", "coverage", "unittest"),
         *("logging", "structlog", "warnings", "traceback", "linecache", "tokenize", "inspect"),
-        *("importlib", "zipimport"),
+        *("importlib", "zipimport", "zoneinfo"),
         *("pdb", "bdb", "cmd", "code", "codeop", "doctest", "rich", "tracemalloc", "cProfile", "profile", "pstats"),
         *("_frozen_importlib", "_frozen_importlib_external", "pkgutil", "faulthandler", "_pyrepl", "readline"),
     }
 )
-"""Top-level modules of what stands around a test."""
+"""Top-level modules of what stands around a test, or reads only constants: code, and the rules of time zones."""
 
 _RANDOM_FUNCTIONS = (
     *("random", "randint", "randrange", "choice", "choices", "shuffle", "sample", "uniform", "gauss", "getrandbits"),
