@@ -196,8 +196,14 @@ def _check_added(streams: dict[str, list[Recorded]], operations: Sequence[Operat
 class Hazards:
     """The callers. ``story`` is done when they have had enough."""
 
-    def __init__(self, world: World, recorder: Recorder, *, operations: int, burst: int, streams: int = 0) -> None:
-        """``streams`` is how many callers there are in each node that send one command after the other."""
+    def __init__(
+        self, world: World, recorder: Recorder, *, operations: int, burst: int, streams: int = 0, hurried: int = 0
+    ) -> None:
+        """``streams`` is how many callers there are in each node that send one command after the other.
+
+        ``hurried`` is the number of groups of commands whose deadlines are about as short as a commit.
+        """
+        self._hurried = hurried
         self._world = world
         self._streams = streams
         self._recorder = recorder
@@ -217,6 +223,7 @@ class Hazards:
             ),
             world.loop.create_task(world.spawn(bursting.process, self._bursts(bursting), name="bursting")),
             world.loop.create_task(self._residents()),
+            *(world.loop.create_task(self._hurry(f"hurried-{number}")) for number in range(self._hurried)),
             *(
                 world.loop.create_task(self._stream(node, f"stream-{node.name}-{number}", f"m{number}"))
                 for node in world.nodes
@@ -345,6 +352,23 @@ class Hazards:
             call = system.get(Meter, id).add.options(deadline_s=6.0)(1, name, number)
             self._world.loop.start_in(process, self._heard(operation, call), name=name)
             await self._sleep(0.06 * random.random())
+
+    async def _hurry(self, name: str) -> None:
+        """Send a few commands whose commits overlap. A deadline can end at any stage of a commit or a recovery."""
+        world = self._world
+        random = stream(world.seed, name)
+        await self._sleep(random.random() * world.plan.heal_at_s)
+        node = random.choice(world.nodes)
+        id = random.choice(_CROWDED)
+        for _ in range(8):
+            await self._sleep(0.01 * random.random())
+            if not node.up or node.system is None:
+                return
+            self._numbers += 1
+            args = (1, "", self._numbers)
+            operation = self._recorder.invoke(name, f"meter/{id}", "add", args, at_us=self._now_us())
+            call = node.system.get(Meter, id).add.options(deadline_s=random.uniform(0.005, 0.6))(*args)
+            world.loop.start_in(node.process, self._heard(operation, call), name=name)
 
     async def _heard(self, operation: int, call: Any) -> None:
         try:

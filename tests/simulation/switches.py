@@ -124,6 +124,16 @@ def _epochs_are_not_raised() -> list[Any]:
     return [patch.object(Shard, "raise_epoch", lambda self, above: None)]
 
 
+def _gates_keep_their_calls() -> list[Any]:
+    append_failed = OutputGate.append_failed
+
+    def failed(self: OutputGate, answer: Answer, result: Any) -> None:
+        self.owns_calls = True
+        append_failed(self, answer, result)
+
+    return [patch.object(OutputGate, "append_failed", failed)]
+
+
 def _shards_are_given_up_at_once() -> list[Any]:
     evict = Region.evict
 
@@ -263,6 +273,18 @@ SWITCHES: tuple[Switch, ...] = (
         # So that what is late arrives before the end.
         heals_after_s=30.0,
         load=Load(pools=10, capacity=2, hazards=0),
+    ),
+    Switch(
+        "late results",
+        "the result of an earlier append marks a call as not executed, although the call has run again",
+        ("slow_appends", "write_errors", "lost_store_answers"),
+        1,
+        frozenset({"P10"}),
+        _gates_keep_their_calls,
+        share=1.0,
+        lasts_min_s=10.0,
+        heals_after_s=10.0,
+        load=Load(operations=1, hazards=0, errands=0, transfers=0, readers=0, hurried=150),
     ),
     Switch(
         "hand-off order",

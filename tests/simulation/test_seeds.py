@@ -11,7 +11,7 @@ import pytest
 
 from actorkit.testing.simulation.trial import Case
 from tests.simulation.findings import findings_of
-from tests.simulation.trials import CAPACITY, Load
+from tests.simulation.trials import CAPACITY, HURRIED, Load
 from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.thorough
@@ -40,6 +40,15 @@ def test_fixed_seeds_find_nothing(number: int) -> None:
 def test_nothing_is_found_if_every_node_counts_as_busy(monkeypatch, sim_seed: int) -> None:
     monkeypatch.setattr("actorkit.journal.writer._BUSY_FROM", 1)
     assert_nothing_found(range(sim_seed, sim_seed + SEEDS_EACH))
+
+
+@pytest.mark.heavy
+@pytest.mark.verifies("P10")
+@pytest.mark.parametrize("number", slow_after(0, range(TESTS), long_after=1))
+def test_a_hurried_caller_learns_that_a_command_was_not_stored_only_if_that_is_so(number: int, sim_seed: int) -> None:
+    first = sim_seed + number * SEEDS_EACH
+    for seed in range(first, first + SEEDS_EACH):
+        assert not findings_of(HURRIED.trial(seed)), f"seed {seed}"
 
 
 @pytest.mark.parametrize("number", range(TESTS))

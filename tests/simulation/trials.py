@@ -39,7 +39,7 @@ from tests.simulation.notes import notes_left
 from tests.simulation.transfers import Transfers
 from tests.workflow.plans import Purse, play
 
-__all__ = ["CAPACITY", "STREAMS", "CapacitySimulation", "Load"]
+__all__ = ["CAPACITY", "HURRIED", "STREAMS", "CapacitySimulation", "Load"]
 
 _LOOK_EVERY_S = 0.25
 _CONVERGED_AFTER_S = 20.0
@@ -66,6 +66,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Runs under way at the same time in each node."""
     streams: int = 0
     """Callers in each node that send commands at a steady pace."""
+    hurried: int = 0
+    """Groups of commands with deadlines of under a second."""
     burst: int = 150
     """How many operations are sent at once."""
     readers: int = 1
@@ -104,7 +106,12 @@ class _Run(Capacity):
     async def _story(self, world: World) -> None:
         looking = world.loop.create_task(self._look())
         hazards = Hazards(
-            world, self.recorder, operations=self.load.hazards, burst=self.load.burst, streams=self.load.streams
+            world,
+            self.recorder,
+            operations=self.load.hazards,
+            burst=self.load.burst,
+            streams=self.load.streams,
+            hurried=self.load.hurried,
         )
         errands = Errands(world, self.recorder, operations=self.load.errands)
         transfers = Transfers(world, runs=self.load.transfers)
@@ -326,6 +333,14 @@ class CapacitySimulation:
 CAPACITY = CapacitySimulation()
 STREAMS = CapacitySimulation(load=Load(streams=1))
 """To search with: a trial takes four times as long, for callers whose order is looked at all the time."""
+HURRIED = CapacitySimulation(
+    kinds=("slow_appends", "write_errors", "lost_store_answers", "stolen_shards"),
+    share=0.9,
+    lasts_min_s=10.0,
+    heals_after_s=10.0,
+    load=Load(operations=1, hazards=0, errands=0, transfers=0, readers=0, hurried=150),
+)
+"""Deadlines end while commits in doubt are settled, and while the results of earlier appends are still to come."""
 
 
 def main(argv: list[str]) -> int:

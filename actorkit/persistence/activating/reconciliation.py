@@ -87,6 +87,8 @@ async def reconcile(entity: Entity, old: Entity, sequence: int) -> Reconciled:
     await _valid_lease(entity)
     if entity.ended:
         return Reconciled([], [])
+    # After a doubt, some appends may still await their results, while their calls run again.
+    old.gate.owns_calls = False
     true, calls = sort_answers(old.gate.answers or (), sequence)
     # Some messages of a delivery may be stored. As a further attempt, the delivery is checked against the outbox.
     again = [call for call in calls if call.queue_again(executed_perhaps=call.handler.kind.carries_messages)]

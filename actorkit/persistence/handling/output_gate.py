@@ -145,6 +145,8 @@ class OutputGate:
     """The number of submitted appends that have no result yet."""
     in_doubt: bool = False
     """True if the shard's epoch must be raised before recovery, as when the outcome of a commit is unknown."""
+    owns_calls: bool = True
+    """False once the calls have passed to a successor or to routing. A late result then says nothing about them."""
     fenced_epoch: int = 0
     """The highest epoch of an append that was fenced, or 0. Only a later epoch shows that the node owns the shard."""
     keys: Keys | None = None
@@ -290,10 +292,8 @@ class OutputGate:
         # A promised append is committed already, whatever has happened to it. Raising the epoch stores it.
         is_unknown = answer.is_promised or isinstance(result, AppendUncertain | JournalFailed)
         answer.lost = not is_unknown
-        call = answer.call
-        if answer.lost and append.events and call.progress == "running" and not call.handler.kind.carries_messages:
-            # The call has had no effect. If it expires before it is handled again, its caller may know that.
-            call.progress = "queued"
+        if self.owns_calls:
+            _tell_call(answer, append, result)
         if isinstance(result, JournalFailed):
             self.services.fatal(result)
         elif answer.is_promised:
@@ -302,9 +302,7 @@ class OutputGate:
         elif isinstance(result, Refused):
             answer.refused = result.why
         elif isinstance(result, Outdated) and answer.if_outdated is not None:
-            # This reply shows no state, so it need not wait.
             answer.refused = "its promises are outdated"
-            answer.call.reply(answer.if_outdated(append.stream, result.shards))
         if is_unknown:
             self.in_doubt = True
         if isinstance(result, Fenced):
@@ -333,6 +331,19 @@ class OutputGate:
         if self.owner is not None and self.answers:
             self._count_bytes(-sum(answer.size_bytes for answer in self.answers))
         self.owner = self.keys = self.on_empty = None
+
+
+def _tell_call(answer: Answer, append: Append, result: AppendResult | JournalError | Overloaded) -> None:
+    """Pass on to a call what its failed append proves. The call must not have run again since."""
+    call = answer.call
+    if not answer.lost:
+        return
+    if isinstance(result, Outdated) and answer.if_outdated is not None:
+        # This reply shows no state, so it need not wait.
+        call.reply(answer.if_outdated(append.stream, result.shards))
+    elif append.events and call.progress == "running" and not call.handler.kind.carries_messages:
+        # The call has had no effect. If it expires before it is handled again, its caller may know that.
+        call.progress = "queued"
 
 
 def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | JournalError | Overloaded]]) -> None:
