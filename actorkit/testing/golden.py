@@ -11,7 +11,6 @@ either.
 
 from __future__ import annotations
 
-import codecs
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
@@ -233,11 +232,8 @@ def _named(kinds: set[tuple[str, int]]) -> str:
 def _read(path: Path, entity_type: EntityType) -> GoldenFile:
     if not path.exists():
         return GoldenFile(entity_type.name, [])
-    data = path.read_bytes()
     try:
-        # Editors add a byte-order mark, and Windows PowerShell writes UTF-16.
-        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
-        return msgspec.json.decode(text, type=GoldenFile)
+        return msgspec.json.decode(path.read_text("utf-8-sig"), type=GoldenFile)
     except UnicodeDecodeError as error:
         raise AssertionError(f"{path} is not UTF-8 text ({error}). Save it as UTF-8.") from error
     except msgspec.MsgspecError as error:

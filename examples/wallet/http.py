@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -183,7 +182,7 @@ async def body(request: web.Request, kind: type[T]) -> T:
     """Raises ``msgspec.ValidationError``, which says what is wrong with which member."""
     data = await request.read()
     try:
-        text = data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError:
         raise msgspec.DecodeError("the body is not UTF-8") from None
     return msgspec.json.decode(text, type=kind)

@@ -59,18 +59,20 @@ def test_what_cannot_be_read_exits_with_2(
     assert main([str(tmp_path / "none"), "--model", MODEL]) == 2
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_a_history_may_have_a_byte_order_mark(
-    history: History, tmp_path: Path, capsys: pytest.CaptureFixture[str], encoding: str, end: str
+def test_a_history_is_utf_8_and_may_have_a_byte_order_mark(
+    history: History, tmp_path: Path, capsys: pytest.CaptureFixture[str], end: str
 ) -> None:
     path = tmp_path / "history.jsonl"
     assert main([written(path, history), "--model", MODEL]) == 0
     expected = capsys.readouterr().out
-    path.write_bytes(("\ufeff" + path.read_text().replace("\n", end)).encode(encoding))
+    path.write_bytes(("\ufeff" + path.read_text().replace("\n", end)).encode())
     assert main([str(path), "--model", MODEL]) == 0
     assert capsys.readouterr().out == expected
     assert History.from_lines("".join(history.lines()).encode("utf-8-sig").splitlines()) == history
+    path.write_text("".join(history.lines()), "utf-16", newline=end)
+    assert main([str(path), "--model", MODEL]) == 2
+    assert "not UTF-8" in capsys.readouterr().err
 
 
 POOL_MODEL = "examples.capacity_service.checks.model:PoolModel"

@@ -212,13 +212,13 @@ def test_a_file_of_another_entity_or_of_nothing(path: Path) -> None:
         golden_events(Pool, path, [])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_that_was_saved_on_windows_reads_like_a_clean_one(path: Path, encoding: str) -> None:
-    path.write_text(path.read_text(), encoding=encoding, newline="\r\n")
+def test_a_file_that_was_saved_on_windows_reads_like_a_clean_one(path: Path) -> None:
+    path.write_text(path.read_text(), encoding="utf-8-sig", newline="\r\n")
     check(path)
     assert "'euros'" in complaint(path, "renamed")
 
 
-def test_a_file_in_another_encoding_is_refused_with_the_remedy(path: Path) -> None:
-    path.write_text(path.read_text().replace('"a"', '"ä"'), encoding="cp1252")
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+def test_a_file_in_another_encoding_is_refused_with_the_remedy(path: Path, encoding: str) -> None:
+    path.write_text(path.read_text().replace('"a"', '"ä"'), encoding=encoding)
     assert "as UTF-8" in complaint(path, "")

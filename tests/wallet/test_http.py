@@ -106,9 +106,9 @@ async def test_a_page_of_another_site_moves_no_money(wallet: Node) -> None:
 async def test_bodies_with_a_byte_order_mark_and_times_with_an_offset_are_read(wallet: Node) -> None:
     body = '{"transaction_id": "d-2", "wallet": "ann", "amount": "1.50"}'
     async with aiohttp.ClientSession(wallet.base) as session:
-        for data in (body.encode("utf-8-sig"), body.encode("utf-16")):
+        async with session.post("/deposits", data=body.encode("utf-8-sig")) as answer:
+            assert await answer.json() == {"wallet": "ann", "balance": "101.50"}
+        for data in (body.replace("ann", "zoë").encode("latin-1"), body.encode("utf-16")):
             async with session.post("/deposits", data=data) as answer:
-                assert await answer.json() == {"wallet": "ann", "balance": "101.50"}
-        async with session.post("/deposits", data=body.replace("ann", "zoë").encode("latin-1")) as answer:
-            assert (answer.status, (await answer.json())["detail"]) == (400, "the body is not UTF-8")
+                assert (answer.status, (await answer.json())["detail"]) == (400, "the body is not UTF-8")
     assert (await wallet.get("/wallets/ann?at=2999-01-01T00:00:00+01:00")).body["balance"] == "101.50"

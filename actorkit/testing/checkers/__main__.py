@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
-import io
 import sys
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, cast
@@ -68,12 +66,9 @@ def _model(name: str) -> Model[Any]:
 
 def _history(path: Path) -> History:
     try:
-        with path.open("rb") as file:
-            # Windows PowerShell saves redirected output as UTF-16.
-            encoding = "utf-16" if file.peek(2).startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8"
-            with io.TextIOWrapper(file, encoding, errors="surrogateescape") as lines:
-                return History.from_lines(lines)
-    except (HistoryError, OSError, UnicodeError) as error:
+        with path.open(encoding="utf-8-sig", errors="surrogateescape") as file:
+            return History.from_lines(file)
+    except (HistoryError, OSError) as error:
         raise _CannotCheck(str(error)) from error
 
 
