@@ -151,7 +151,7 @@ def _read_posted(signature: Signature, arguments: str) -> tuple[Any, ...]:
 def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[Handler, tuple[Any, ...]]:
     """Return the handler and the arguments for a row of the inbox. Raises ``TypeError`` if the row is unsuitable."""
     convert = entity_type.cls.__posted__
-    args = None if convert is None else convert(command, arguments.removeprefix("\ufeff"))
+    args = None if convert is None else convert(command, arguments)
     handler = entity_type.by_stored_name.get(command)
     if handler is None:
         commands = sorted(name for name, each in entity_type.by_stored_name.items() if each.kind.is_sendable)

@@ -67,7 +67,7 @@ class PostedCommands:
             with already_checked(given_of(bound)):
                 beginning = self._begin(*bound)
             if command == "replace" and "job_" in arguments:
-                given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=dict[str, msgspec.Raw])
+                given = msgspec.json.decode(arguments, type=dict[str, msgspec.Raw])
                 beginning = with_resets(beginning, given)
             return (beginning,)
         if command == "signal" and not _is_serialized(command, arguments):
