@@ -14,7 +14,7 @@ from urllib.parse import unquote, unquote_plus
 
 from actorkit._postgres.dsn import postgres_body
 from actorkit._util.redaction import shown
-from actorkit._util.stray_text import stray_text_in
+from actorkit._util.stray_text import why_no_new_name
 from actorkit.errors import ConfigurationError
 
 _NAME_MAX_BYTES: Final = 63
@@ -136,10 +136,10 @@ def check_schema_name(name: str) -> str:
 
 def check_new_schema(name: str) -> None:
     """Raise ``ConfigurationError`` if a schema that is about to be created has stray text in its name."""
-    stray = stray_text_in(name)
-    if stray is not None:
+    why = why_no_new_name(name)
+    if why is not None:
         raise ConfigurationError(
-            f"The schema in the PostgreSQL URL has {stray}. It would be a new, empty schema. Write the name itself. If "
+            f"The schema in the PostgreSQL URL {why}. It would be a new, empty schema. Write the name itself. If "
             "it is meant as it stands, create the schema first."
         )
 

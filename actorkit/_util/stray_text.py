@@ -1,4 +1,4 @@
-"""Recognizes the text that env files, templates and secret stores leave in a setting."""
+"""Keeps the text that env files, templates and secret stores leave in a setting from naming a new database."""
 
 from __future__ import annotations
 
@@ -7,10 +7,7 @@ import re
 from typing import Final
 
 _EDGES: Final = re.compile(r"\A[\s\ufeff\u200b]+|[\s\ufeff\u200b]+\Z")
-_PLACEHOLDER: Final = re.compile(r"\$\{[^{}]+\}|\$\(\w+\)|\{\{[^{}]+\}\}|(?<![A-Za-z0-9])\$[A-Z][A-Z0-9_]+\b")
-_REST_OF_LINE: Final = re.compile(r"""\s#|["']\Z|\\[nr]\Z""")
-_NUMBERED_FILE: Final = re.compile(r"[^.#]* #\w[^.#]*\.\w+")
-"""A name such as ``report #1.db``. A comment would follow the extension."""
+_RESERVED: Final = re.compile(r"""[$#\\]|\{\{|["']\Z""")
 
 
 def tidied(text: str) -> str:
@@ -21,30 +18,16 @@ def tidied(text: str) -> str:
     return text
 
 
-def as_meant(text: str) -> str:
-    """Return the value ``tidied``, unless it is the name of a file as it stands."""
-    tidy = tidied(text)
-    if tidy != text and os.path.lexists(text):
-        return text
-    return tidy
-
-
 def variable(name: str) -> str | None:
     """Return the value of an environment variable without stray spaces and quotes, or ``None`` if it is unset."""
     if name not in os.environ:
         return None
-    return as_meant(os.environ[name])
+    return tidied(os.environ[name])
 
 
-def has_placeholder(text: str) -> bool:
-    """Return whether the text has a ``${NAME}``, ``$(NAME)``, ``$NAME`` or ``{{ name }}``."""
-    return _PLACEHOLDER.search(text) is not None
-
-
-def stray_text_in(name: str) -> str | None:
-    """Describe the part of a name that is hardly meant as a part of it, without quoting the name."""
-    if has_placeholder(name):
-        return "a placeholder such as ${NAME}, which actorkit does not expand"
-    if _REST_OF_LINE.search(name) and not _NUMBERED_FILE.fullmatch(name):
-        return "a comment, a quote or an escaped line break at its end"
-    return None
+def why_no_new_name(name: str) -> str | None:
+    """Return why a new database or schema may not get this name, without quoting the name."""
+    found = _RESERVED.search(name)
+    if found is None:
+        return None
+    return f"has `{found[0]}`, and actorkit does not expand a placeholder or an escape, or remove a comment or a quote"

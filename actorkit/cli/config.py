@@ -22,18 +22,8 @@ import click
 from actorkit import logs
 from actorkit._postgres.address import parse_address
 from actorkit._postgres.dsn import PasswordSource, postgres_body
-from actorkit._util.stray_text import as_meant, stray_text_in, tidied
-from actorkit.cli.config_file import (
-    FILE_MAX_BYTES,
-    UNDECODED,
-    ConfigError,
-    Given,
-    Key,
-    Layer,
-    read_entries,
-    read_text,
-    why_unreadable,
-)
+from actorkit._util.stray_text import tidied
+from actorkit.cli.config_file import ConfigError, Given, Key, Layer, read_entries, why_unreadable
 from actorkit.cli.config_options import URL_KEYS
 from actorkit.cli.config_values import Setting, changed, settings_in
 from actorkit.config import SystemSettings
@@ -82,7 +72,7 @@ class Config:
             given = Given(value, variable, Layer.ENVIRONMENT)
         if given is None or not isinstance(given.value, str) or key[0] in URL_KEYS:
             return given
-        return replace(given, value=as_meant(given.value))
+        return replace(given, value=tidied(given.value))
 
     def text(self, name: str) -> Given | None:
         """Return the value of an option that takes text."""
@@ -98,9 +88,9 @@ class Config:
             given = self.given(key, may_be_empty=setting.kind is str)
             if given is not None:
                 found[key] = given
-        # This older variable is the default of the setting, but like every variable it overrides the file.
+        # This variable is the default of the setting, but like every variable it overrides the file.
         if _LOCKS in found and variable_of(_LOCKS) not in self.environment and _LOCKS_VARIABLE in self.environment:
-            found[_LOCKS] = Given(as_meant(self.environment[_LOCKS_VARIABLE]), _LOCKS_VARIABLE, Layer.ENVIRONMENT)
+            found[_LOCKS] = Given(tidied(self.environment[_LOCKS_VARIABLE]), _LOCKS_VARIABLE, Layer.ENVIRONMENT)
         return found
 
     def settings(self, defaults: S, *within: str) -> S:
@@ -149,11 +139,8 @@ class Config:
 
     def checked_journal(self, url: str) -> Store:
         """Check a journal's URL, and that its driver is installed. Return a store with the default settings."""
-        place = self.place_of_url("journal", url)
-        with placed(place):
-            store = journal_from_url(url)
-        doubt_url(place, url)
-        return store
+        with placed(self.place_of_url("journal", url)):
+            return journal_from_url(url)
 
     def store(self, url: str, password: PasswordSource | None) -> Store:
         """Create the store for a URL, with the settings of its engine. The store is not opened."""
@@ -171,11 +158,8 @@ class Config:
 
     def engine(self, url: str, engine_of: Callable[..., S]) -> S:
         """Create the engine for the projections' database. The caller imports ``engine_of``, which needs an extra."""
-        place = self.place_of_url("database", url)
-        with placed(place):
-            engine = engine_of(url, password=self.password("database", url))
-        doubt_url(place, url)
-        return engine
+        with placed(self.place_of_url("database", url)):
+            return engine_of(url, password=self.password("database", url))
 
     def system_settings(self, defaults: SystemSettings = SystemSettings()) -> SystemSettings:  # noqa: B008 - frozen
         """Return the settings of an ``ActorSystem``."""
@@ -212,20 +196,6 @@ def doubt(place: str, why: str) -> None:
     if not structlog.is_configured():  # Its default would write to stdout, which may be JSON.
         logs.configure(level="WARNING")
     _log.warning("node.doubtful_setting", place=place, why=why)
-
-
-def doubt_url(place: str, url: str) -> None:
-    """Warn of stray text in a PostgreSQL URL. Only the server knows whether it has such a role, password or name."""
-    if postgres_body(url) is None:
-        return
-    address = parse_address(url)
-    for part, value in (("role", address.user), ("database", address.database), ("schema", address.schema)):
-        stray = stray_text_in(value or "")
-        if stray is not None:
-            doubt(place, f"The name of the {part} has {stray}. Write the name itself.")
-    # Any other form may be a part of a random password.
-    if re.fullmatch(r"\$\{\w+\}|\$\(\w+\)|\$[A-Z]+_[A-Z_]+", address.password or ""):
-        doubt(place, "The password is a placeholder, which actorkit does not expand. Give a password file instead.")
 
 
 def _has_password(url: str) -> bool:
@@ -284,11 +254,11 @@ def tls_of(certificate: Given | None, key: Given | None, authority: Given | None
 
 def _password_in(file: Path) -> str:
     # Editors and `echo` end the line. Spaces may belong to the password.
-    password = read_text(file).strip("\n")
+    password = file.read_text("utf-8-sig").strip("\n")
     if not password or "\n" in password:
         raise ValueError("it must hold the password on one line, and nothing else")
-    if UNDECODED in password:
-        raise ValueError("its encoding is unknown, so save it as UTF-8")
+    if "\0" in password:
+        raise ValueError("it has zero bytes, which no password has, so save it as UTF-8")
     return password
 
 
@@ -310,12 +280,12 @@ def current_password(source: PasswordSource) -> str:
     return password
 
 
-def load(file: str | None, max_bytes: int = FILE_MAX_BYTES) -> Config:
+def load(file: str | None) -> Config:
     """Read the file, if there is one."""
-    file = as_meant(file or "")
+    file = tidied(file or "")
     if not file:
         return Config({})
-    return Config(read_entries(Path(file), max_bytes), file=Path(file))
+    return Config(read_entries(Path(file)), file=Path(file))
 
 
 def use(context: click.Context, config: Config) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar, cast
 
 import click
 
-from actorkit._util.stray_text import as_meant, tidied
+from actorkit._util.stray_text import tidied
 from actorkit.cli.config_file import ConfigError, Given
 from actorkit.cli.config_values import Setting
 
@@ -99,7 +99,7 @@ class _Tidy(click.Parameter):
         if isinstance(value, list | tuple):
             return [self._tidied(each) for each in cast("list[object]", value)]
         if isinstance(value, str) and self.name not in URL_KEYS:
-            return as_meant(value)
+            return tidied(value)
         return value
 
 

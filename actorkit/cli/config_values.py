@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import math
 import re
 import sys
 from collections.abc import Iterator, Mapping
@@ -11,7 +10,7 @@ from contextlib import suppress
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -22,8 +21,8 @@ S = TypeVar("S")
 
 _SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([KMG])iB?", re.ASCII | re.IGNORECASE)
 _UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
-_TRUE: Final = ("true", "yes", "on", "1")
-_FALSE: Final = ("false", "no", "off", "0")
+_THOUSANDS: Final = re.compile(r"\d+\.\d{3}")
+"""Where a point separates thousands, ``10.000`` does not mean 10."""
 _MAY_BE_ZERO: Final = frozenset({"restarts_max"})
 _MAY_BE_ENDLESS: Final = frozenset({"passivate_after_s", "keys_window_s", "snapshot_after_recovery_s"})
 """Other times go into timers, leases and SQL, which need a finite number."""
@@ -94,7 +93,7 @@ class Setting:
         """Return the value for the field. Text is accepted for every kind, because a variable holds nothing else."""
         if not self.expected:
             raise ConfigError(f"{given.place} can only be set in Python. Remove it.")
-        with suppress(ValueError, KeyError, OverflowError):
+        with suppress(msgspec.ValidationError, ValueError, KeyError):
             return self._converted(given.value)
         raise ConfigError(f"{given.place} must be {self.expected}.")
 
@@ -103,38 +102,37 @@ class Setting:
         if self.is_optional and text == "none":
             return None
         if self.kind is str:
-            if not isinstance(value, str):
-                raise ValueError
-            return value
+            return msgspec.convert(value, str)
         if self.choices:
             return self.choices[text]
-        if self.kind is bool:
-            if text not in _TRUE + _FALSE:
-                raise ValueError
-            return text in _TRUE
-        return self._number(text)
+        if self.kind is int:
+            text = self._as_digits(text)
+        # TOML allows 10_000, so a variable does too.
+        return msgspec.convert(text.replace("_", ""), self._bounded, strict=False)
 
-    def _number(self, text: str) -> float:
+    @property
+    def _bounded(self) -> Any:
+        """The kind, with the bounds of the setting."""
+        if self.kind is bool:
+            return bool
+        if self.kind is int:
+            return Annotated[int, msgspec.Meta(ge=self.minimum, le=sys.maxsize)]
+        if self.name in _MAY_BE_ENDLESS:
+            return Annotated[float, msgspec.Meta(ge=0)]
+        if self.is_positive:
+            return Annotated[float, msgspec.Meta(gt=0, le=sys.float_info.max)]
+        return Annotated[float, msgspec.Meta(ge=0, le=sys.float_info.max)]
+
+    def _as_digits(self, text: str) -> str:
+        """Replace a size or ``inf`` with its number."""
         size = _SIZE.fullmatch(text)
         if size is not None and self.name.endswith("_bytes"):
-            text = str(int(float(size[1]) * _UNITS[size[2].upper()]))
-        number = float(text)
-        if math.isnan(number) or number < self.minimum:
+            return str(int(float(size[1]) * _UNITS[size[2].upper()]))
+        if text in ("inf", "infinity"):
+            return str(sys.maxsize)
+        if _THOUSANDS.fullmatch(text):
             raise ValueError
-        if self.kind is float:
-            if math.isinf(number) and self.name not in _MAY_BE_ENDLESS:
-                raise ValueError
-            if number == 0 and self.is_positive:
-                raise ValueError
-            return number
-        if number >= sys.maxsize:
-            return sys.maxsize
-        # Where a point separates thousands, "10.000" does not mean 10.
-        if not number.is_integer() or re.fullmatch(r"\d+\.\d{3}", text):
-            raise ValueError
-        if text.isdecimal():
-            return int(text)  # A float would round a large number.
-        return int(number)
+        return text
 
 
 def _is_group(value: object) -> bool:

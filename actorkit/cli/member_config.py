@@ -18,8 +18,8 @@ from click.core import ParameterSource
 
 from actorkit._util.redaction import redact, shown
 from actorkit._util.stray_text import tidied
-from actorkit.cli.config import Config, config_option, current_config, doubt, load, use, variable_of
-from actorkit.cli.config_file import FILE_MAX_BYTES, ConfigError, Given, Key, Layer
+from actorkit.cli.config import Config, config_option, current_config, load, use, variable_of
+from actorkit.cli.config_file import ConfigError, Given, Key, Layer
 from actorkit.cli.config_options import URL_KEYS, expected_of, is_list, set_variable_of, variables_of
 from actorkit.cli.config_values import settings_in
 from actorkit.config import SystemSettings
@@ -91,7 +91,7 @@ def may_turn_operations_off() -> bool:
 
 
 def _place(context: click.Context, option: click.Parameter) -> str:
-    """Return where an option has its value from: a variable, a line of the file, or else the command line."""
+    """Return where an option has its value from: a variable, a key of the file, or else the command line."""
     if not _is_typed(context, option):
         variable = set_variable_of(option)
         if variable is not None:
@@ -148,7 +148,7 @@ def member_config_option(command: F) -> F:
 def _read(context: click.Context, _: click.Parameter, file: str | None) -> None:
     command = context.command
     assert isinstance(command, MemberCommand)
-    config = Config(_entries_for(command, load(file, FILE_MAX_BYTES).entries))
+    config = Config(_entries_for(command, load(file).entries))
     use(context, config)
     defaults: dict[str, object] = {}
     for name, option in _options_of(command).items():
@@ -164,7 +164,6 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
     if not entries:
         return {}
     known = _known_keys(command, with_projection=any("projection" in key[:2] for key in entries))
-    former = _former_keys(command)
     shared: dict[Key, Given] = {}
     own: dict[Key, Given] = {}
     for key, given in entries.items():
@@ -173,14 +172,11 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
         inner = key
         if is_scoped:
             inner = tuple(rest)
-        inner = former.get(inner, inner)
         if inner not in known:
             raise ConfigError(f"{given.place} {_why_unknown(inner, _known_keys(command, with_projection=True))}")
         if key == ("serve",):
             raise ConfigError(f"{given.place} must stand under [worker], or under [node] if nodes also run the steps.")
         if not is_scoped:
-            if inner in shared:
-                doubt(shared[inner].place, f"It is ignored, because {given.place} is the same option. Remove one.")
             shared[inner] = given
         elif table == command.name:
             if len(inner) == 1 and inner[0] not in _options_of(command):
@@ -191,20 +187,9 @@ def _entries_for(command: MemberCommand, entries: Mapping[Key, Given]) -> dict[K
     return shared | own
 
 
-def _former_keys(command: MemberCommand) -> dict[Key, Key]:
-    """Return the key for each further spelling of an option, such as ``listen`` for ``remoting``."""
-    return {
-        (flag.lstrip("-").replace("-", "_"),): (name,)
-        for name, option in command.known.items()
-        for flag in option.opts[1:]
-    }
-
-
 def _as_typed(option: click.Parameter, given: Given) -> str | list[str]:
     """Return a value of the file as it would stand on the command line, so that click checks both alike."""
     value = given.value
-    if option.type is click.UNPROCESSED:
-        return str(value)
     if is_list(option):
         items = cast("list[object]", value) if isinstance(value, list) else [value]
         if all(isinstance(each, str) for each in items):
@@ -240,10 +225,10 @@ def _known_keys(command: MemberCommand, *, with_projection: bool) -> list[Key]:
 
 def _why_unknown(key: Key, known: list[Key]) -> str:
     if key[0] in _COMMANDS or any(each[: len(key)] == key for each in known):
-        return f"is a table. Write [{'.'.join(key)}] on a line of its own, and its keys below."
+        return f"is a table, and takes no value. Write [{'.'.join(key)}] on a line of its own, and its keys below."
     if key[0] == "projection" and not any(each[0] == "projection" for each in known):
         return "needs the extra `tables` of actorkit, which is not installed."
-    name = key[-1].lower()
+    name = key[-1].lower().replace("-", "_")
     if (name,) in known and (name,) != (key[-1],):
         return f"is unknown. Did you mean {name}?"
     if (name,) in known:

@@ -11,7 +11,7 @@ import click
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
-from actorkit.cli.config import current_config, doubt_url, placed
+from actorkit.cli.config import current_config, placed
 from actorkit.cli.member_config import as_given, blaming, place_of
 from actorkit.cli.preflight import check_tls_files
 from actorkit.cli.user_code import named
@@ -55,7 +55,6 @@ def projections_of(
     settings = current_config().settings(ProjectionSettings(), "projection")
     with placed(place_of("database")):
         engine_of(database)  # It connects to nothing yet.
-    doubt_url(place_of("database"), database)
     if click.get_current_context().params["check"]:
         check_tls_files(as_given("database", database))
     with blaming("projections"):

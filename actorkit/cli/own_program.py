@@ -43,7 +43,7 @@ def system_from_config(file: str | os.PathLike[str] | None = None, /, **argument
         The system, not started.
 
     Raises:
-        ConfigurationError: No journal is given, or a key or a value is wrong. The message names the line or the
+        ConfigurationError: No journal is given, or a key or a value is wrong. The message names the key or the
             variable.
     """
     flags: list[str] = []

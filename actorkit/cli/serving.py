@@ -15,7 +15,7 @@ from click.core import ParameterSource
 
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.redaction import shown
-from actorkit._util.stray_text import has_placeholder, stray_text_in, tidied
+from actorkit._util.stray_text import tidied
 from actorkit._util.terminal import printable
 from actorkit.cli.config import Config, Database, current_config, doubt, password_source, placed, tls_of
 from actorkit.cli.config_file import ConfigError, Given
@@ -45,7 +45,6 @@ _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _OPERATIONS: Final = "127.0.0.1:9180"
 _READY_POLL_S: Final = 0.02
 _DEFAULTS: Final = SystemSettings()
-_UNEXPANDED: Final = "It has a placeholder such as ${NAME}, which actorkit does not expand. Write the value itself."
 _FILE: Final = click.Path(exists=True, dir_okay=False)
 
 _log = structlog.get_logger("actorkit.node")
@@ -155,13 +154,8 @@ def pop_member_options(options: dict[str, Any], defaults: SystemSettings = _DEFA
     for name, similar in unknown_variables().items():
         _log.warning("node.unknown_variable", variable=name, did_you_mean=similar)
     config = current_config()
-    for given in checked_settings(config, defaults).values():
-        if has_placeholder(str(given.value)):
-            doubt(given.place, _UNEXPANDED)
+    checked_settings(config, defaults)
     arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
-    stray = stray_text_in(arguments["name"] or "")
-    if stray is not None:
-        doubt(place_of("name"), f"The name has {stray}. Of several nodes with one name, only one owns shards.")
     for name in ("listen", "operations"):
         if arguments[name]:
             check_address(name)
@@ -313,8 +307,6 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
                 param_hint="--serve",
             )
         pools[pool] = int(count)
-    if any(map(has_placeholder, pools)):
-        doubt(place_of("serve"), _UNEXPANDED)
     return pools
 
 

@@ -39,8 +39,8 @@ def journal_from_url(url: str) -> Store:
         The store.
 
     Raises:
-        ConfigurationError: The URL is invalid, its driver is not installed, or it names a new file with a
-            placeholder such as ``${NAME}``.
+        ConfigurationError: The URL is invalid, its driver is not installed, or it names a new file with
+            stray text, such as the ``$`` of a placeholder.
     """
     if postgres_body(url) is not None:
         return _postgres(url)

@@ -9,12 +9,11 @@ import pytest
 
 from examples.capacity_service.http.requests import parse_query
 from examples.capacity_service.process.command_line import cli
-from examples.capacity_service.process.files import FILE_MAX_BYTES, read_text
+from examples.capacity_service.process.node import CannotStart
 from tests.capacity_service.service import Client, serving, settings
 
 pytestmark = pytest.mark.thorough
 
-MARKED = pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 JSON = {"Content-Type": "application/json"}
 
 
@@ -22,34 +21,33 @@ def configured(file: Path) -> dict[str, object]:
     return cli.commands["node"].make_context("node", ["--config", str(file)]).params
 
 
-@MARKED
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_a_configuration_may_have_a_byte_order_mark(tmp_path: Path, encoding: str, end: str) -> None:
+def test_a_configuration_may_have_a_byte_order_mark(tmp_path: Path, end: str) -> None:
     file = tmp_path / "node.toml"
-    file.write_bytes(f'\ufeffshards = 8{end}journal = "sqlite:///zürich.db"{end}'.encode(encoding))
+    file.write_bytes(f'\ufeffshards = 8{end}journal = "sqlite:///zürich.db"{end}'.encode())
     assert (configured(file)["shards"], configured(file)["journal"]) == (8, "sqlite:///zürich.db")
 
 
-def test_a_file_that_cannot_be_read_names_the_cause(tmp_path: Path) -> None:
-    file = tmp_path / "node.toml"
-    file.write_bytes("shards = 8\n# Zürich\n".encode("cp1252"))
-    assert configured(file)["shards"] == 8
-    with pytest.raises(ValueError, match="line 2 is not UTF-8"):
-        read_text(file)
-    file.write_bytes('shards = 8\njournal = "sqlite:///zürich.db"\n'.encode("cp1252"))
-    with pytest.raises(click.ClickException, match=r"line 2.*UTF-8"):
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+async def test_a_file_or_a_body_in_another_encoding_is_refused(tmp_path: Path, service: Client, encoding: str) -> None:
+    file = tmp_path / "saved"
+    file.write_text("# Zürich\n", encoding)
+    with pytest.raises(click.ClickException, match="not UTF-8"):
         configured(file)
-    file.write_bytes(b"#" * (FILE_MAX_BYTES + 1))
-    with pytest.raises(ValueError, match="limit of 16 MiB"):
-        read_text(file)
+    with pytest.raises(CannotStart, match="not UTF-8"):
+        async with serving(settings(tmp_path, http_tokens=file)):
+            pass
+    body = '{"pool_id": "p", "capacity": 3, "region": "Zürich"}'.encode(encoding)
+    answer = await service.request("POST", "/rpc/pools", data=body, headers=JSON)
+    assert answer.status == 400
+    assert "not UTF-8" in answer.body["detail"]
 
 
-@MARKED
-async def test_tokens_and_bodies_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+async def test_tokens_and_bodies_may_have_a_byte_order_mark(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
-    file.write_bytes("\ufefffirst\r\n  # a comment\r\nsecond\r\n".encode(encoding))
+    file.write_bytes("\ufefffirst\r\n  # a comment\r\nsecond\r\n".encode())
     async with serving(settings(tmp_path, http_tokens=file), token="first") as client:
-        body = '\ufeff{"pool_id": "p", "capacity": 3, "region": "Zürich"}'.encode(encoding)
+        body = '\ufeff{"pool_id": "p", "capacity": 3, "region": "Zürich"}'.encode()
         assert (await client.request("POST", "/rpc/pools", data=body, headers=JSON)).status == 200
         assert (await client.get("/rpc/pools/p")).body["region"] == "Zürich"
 

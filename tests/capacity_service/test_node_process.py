@@ -104,8 +104,8 @@ async def node(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None)
 async def test_the_command_line_wins_then_the_environment_then_the_file(tmp_path: Path) -> None:
     remoting = f"127.0.0.1:{free_port()}"
     (tmp_path / "node.toml").write_text(
-        'name = "from-file"\nhttp = "127.0.0.1:0"\nremoting = "127.0.0.1:9001"\nshards = 4\n'
-        'journal = "sqlite:///c.db"\nrequest-deadline-s = 3\n'
+        'name = "from-file"\nhttp = "127.0.0.1:0"\nlisten = "127.0.0.1:9001"\nshards = 4\n'
+        'journal = "sqlite:///c.db"\nrequest_deadline_s = 3\n'
     )
     env = {"ACTORKIT_CONFIG": "node.toml", "ACTORKIT_NAME": "from-env", "ACTORKIT_REMOTING": "127.0.0.1:9002"}
     operations = f"127.0.0.1:{free_port()}"
@@ -172,10 +172,10 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
         (["--config", "broken.toml"], "broken.toml"),
         (["--config", "unknown.toml"], "colour"),
         (["--config", "table.toml"], "http"),
-        (["--config", "list.toml"], "http-tokens"),
-        (["--config", "number.toml"], "tokens file 5"),
-        (["--config", "half.toml"], "line 1: shards"),
-        (["--config", "nan.toml"], "line 1: leave-delay-s"),
+        (["--config", "list.toml"], "http_tokens must be"),
+        (["--config", "number.toml"], "http_tokens must be"),
+        (["--config", "half.toml"], "half.toml: shards"),
+        (["--config", "nan.toml"], "nan.toml: leave_delay_s"),
         (["--request-deadline-s", "nan"], "--request-deadline-s"),
         (["--released-memory-s", "nan"], "--released-memory-s"),
         (["--leave-delay-s", "NaN"], "--leave-delay-s"),
@@ -188,10 +188,10 @@ async def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arg
     (tmp_path / "broken.toml").write_text("name =\n")
     (tmp_path / "unknown.toml").write_text('colour = "red"\n')
     (tmp_path / "table.toml").write_text("[http]\nport = 1\n")
-    (tmp_path / "list.toml").write_text('http-tokens = ["missing.txt"]\n')
-    (tmp_path / "number.toml").write_text("http-tokens = 5\n")
+    (tmp_path / "list.toml").write_text('http_tokens = ["missing.txt"]\n')
+    (tmp_path / "number.toml").write_text("http_tokens = 5\n")
     (tmp_path / "half.toml").write_text("shards = 2.5\n")
-    (tmp_path / "nan.toml").write_text("leave-delay-s = nan\n")
+    (tmp_path / "nan.toml").write_text("leave_delay_s = nan\n")
     base = [] if "--http" in arguments else ["--http", "127.0.0.1:0"]
     ended = await run("node", *base, *arguments, cwd=tmp_path)
     assert ended.status != 0

@@ -57,6 +57,7 @@ REFUSED = [
     ("journal", "sqlite:///${SHOP}.db", "does not expand", EVERY),
     ("journal", "sqlite:///$(SHOP)/shop.db", "does not expand", EVERY),
     ("journal", "sqlite:///$SHOP.db", "does not expand", EVERY),
+    ("journal", "sqlite:///$shop.db", "does not expand", EVERY),
     ("journal", "sqlite:///{{ shop }}.db", "does not expand", EVERY),
     ("journal", 'sqlite:///shop.db"', "a quote", EVERY),
     ("journal", "sqlite:///shop.db # production", "a comment", EVERY),
@@ -216,10 +217,9 @@ def ways(key, commands):
 
 
 def place(source, key):
-    line = 2 - (key == "journal")
     return {
         "flag": f"--{key.replace('_', '-')}",
-        "file": f"actorkit.toml, line {line}: {key}",
+        "file": f"actorkit.toml: {key}",
         "variable": f"ACTORKIT_{key.upper()}",
     }[source]
 
@@ -230,7 +230,7 @@ def cases(table, fast):
         yield pytest.param(*row, id=f"{row[0]}-{number}", marks=marks)
 
 
-@pytest.mark.parametrize(("key", "value", "expected", "commands"), list(cases(REFUSED, fast=(1, 13))))
+@pytest.mark.parametrize(("key", "value", "expected", "commands"), list(cases(REFUSED, fast=(1, 14))))
 def test_a_bad_value_is_refused_alike(run, key, value, expected, commands):
     messages = set()
     for command, source in ways(key, commands):
@@ -297,43 +297,14 @@ def test_an_option_that_does_not_apply_is_refused_unless_it_is_a_variable(run, c
 
 
 @pytest.mark.thorough
-def test_a_placeholder_in_a_pool_or_a_setting_is_a_warning(run):
-    for key in ("serve", "postgres__lock_directory"):
-        outcome = run(("worker", "json", *["--serve", "cpu"] * (key != "serve")), "variable", key, "${NAME}")
-        assert outcome.status == 0
-        assert [each["place"] for each in outcome.log] == [place("variable", key)]
-
-
-@pytest.mark.thorough
-def test_names_that_only_look_stray_are_used_without_a_word(run):
-    from actorkit.journal.sqlite_paths import meant_file
-
-    Path("Team #1").mkdir()
-    with capture_logs() as log:
-        assert meant_file("Team #1/report #2.db", "database") == "Team #1/report #2.db"
-    assert log == []
-    for name in ("shop.db #2", "shop.db # was old.db", "shop #production"):
-        with pytest.raises(ConfigurationError, match="a comment"):
-            meant_file(name, "database")
-
-
-@pytest.mark.thorough
 def test_check_shows_a_connection_string_whatever_its_first_parameter_is(run):
     outcome = run((*NODE, "--check"), "flag", "journal", f"application_name=x host=127.0.0.1 password={SECRET}")
     assert "application_name=x host=127.0.0.1 password=***" in outcome.output
 
 
 @pytest.mark.thorough
-def test_a_token_in_place_of_its_file_is_not_quoted(run):
-    outcome = run(("drain", "127.0.0.1:1"), "variable", "token_file", SECRET)
-    assert "Cannot read" in outcome.output
-
-
-@pytest.mark.thorough
 @pytest.mark.locked_versions  # Only their environment has DuckDB, for the analytics.
-def test_the_demo_takes_what_its_own_reader_took(run):
-    Path("large.toml").write_text(f"# {'x' * 100_000}\nshards = 7\n")
-    assert "shards = 7" in CliRunner().invoke(main, [*DEMO, "--config", "large.toml", "--check"]).output
+def test_a_command_without_the_option_needs_no_configuration_file(run):
     result = CliRunner().invoke(main, ["demo", "analytics", "--once"], env={"ACTORKIT_CONFIG": "missing.toml"})
     assert "There is no journal" in result.output
 
@@ -346,27 +317,10 @@ def test_a_journal_that_an_earlier_release_made_under_an_odd_name_stays_in_use(r
     for command, source in ways("journal", MEMBERS):
         outcome = run(command, source, "journal", f"sqlite:///{name}")
         assert outcome.arguments["journal"].file.name == name
-        assert [each["event"] for each in outcome.log] == ["journal.odd_file_name"]
     for source in SOURCES:
         assert run(("journal", "init"), source, "journal", f"sqlite:///{name}").status == 0
     assert Path(name).stat().st_size > 0
     assert Path("shop.db").stat().st_size == 0
-
-
-@pytest.mark.thorough
-@pytest.mark.parametrize(
-    "url",
-    [
-        "postgresql://nodes:${PASSWORD}@127.0.0.1:1/shop",
-        "postgresql://127.0.0.1:1/${SHOP}",
-        "postgresql://127.0.0.1:1/shop?schema=shop # production",
-    ],
-)
-def test_stray_text_that_only_the_server_can_judge_is_a_warning(run, url):
-    for command, source in ways("journal", MEMBERS):
-        outcome = run(command, source, "journal", url)
-        assert outcome.status == 0
-        assert [each["place"] for each in outcome.log] == [place(source, "journal")]
 
 
 @pytest.mark.thorough
@@ -375,10 +329,8 @@ def test_a_blank_variable_is_unset_but_turns_the_operations_port_off(run, blank)
     for command in STARTS:
         assert run(command, "variable", "journal", blank).arguments["journal"].file.name == "shop.db"
         assert run(command, "variable", "tls_key", blank).arguments["tls"] is None
-    for command in (NODE, WORKER, PROGRAM):
+    for command in STARTS:
         assert run(command, "variable", "operations", blank).arguments["operations"] == ""
-    # Health checks of the demo of 0.5.0 found the port with such a variable.
-    assert run(DEMO, "variable", "operations", blank).arguments["operations"] == "127.0.0.1:9180"
     assert run(DEMO, "flag", "operations", blank).arguments["operations"] == ""
 
 
@@ -415,7 +367,7 @@ async def test_a_program_builds_its_system_from_the_file_and_the_environment(tmp
     monkeypatch.delenv("ACTORKIT_OPERATIONS", raising=False)
     with capture_logs() as log:
         system = system_from_config(name="argument")
-    assert [each["options"] for each in log] == [[f"{file}, line 2: modules"]]
+    assert [each["options"] for each in log] == [[f"{file}: modules"]]
     async with system:
         assert system.node.name == "argument"
         assert system.store.shards == 2

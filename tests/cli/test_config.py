@@ -1,7 +1,6 @@
 """The configuration file and the ``ACTORKIT_`` variables, up to the moment at which a member would start."""
 
 import asyncio
-import codecs
 import json
 import math
 import os
@@ -124,7 +123,7 @@ def test_nodes_and_workers_share_a_file(member):
     text = START + 'shards = 8\nname = "any"\n[cluster]\nlease_s = 9\n[worker]\nserve = ["gpu=2"]\nname = "w"\n'
     text += "[node.cluster]\npatience_s = 4\n"
     shown = member(text, "--check", command="worker").output
-    assert "serve = gpu=2  (actorkit.toml, line 8)" in shown
+    assert "serve = gpu=2  (actorkit.toml)" in shown
     assert member.arguments["name"] == "w"
     assert member.arguments["settings"].cluster.lease_s == 9
     assert member.arguments["settings"].cluster.patience_s != 4
@@ -134,8 +133,8 @@ def test_nodes_and_workers_share_a_file(member):
 
 
 def test_other_commands_take_the_journal_from_the_file(member):
-    # Only nodes and workers know all keys. The demo has read ACTORKIT_CONFIG for its own ones since release 0.1.0.
-    FILE.write_text(START + 'http-tokens = "tokens"\n')
+    # Only nodes and workers know all keys.
+    FILE.write_text(START + 'http_tokens = "tokens"\n')
 
     def output(*arguments, **variables):
         result = CliRunner().invoke(main, arguments, env=variables)
@@ -155,54 +154,60 @@ def test_other_commands_take_the_journal_from_the_file(member):
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "expected"),
+    ("text", "key", "expected"),
     [
-        ("jurnal = 1", 3, "Did you mean journal?"),
-        ('tasks = ["a:b"]', 3, "Did you mean task?"),
-        ("passivate_after_s = 1", 3, "Did you mean sharding.passivate_after_s?"),
-        ("[shardng]\n\npassivate_after_s = 1", 5, "Did you mean sharding.passivate_after_s?"),
-        ("[sharding]\nlease_s = 9", 4, "Did you mean cluster.lease_s?"),
-        ('[sharding]\napi = "a:b"', 4, "above the first"),
-        ("sharding = 5", 3, "[sharding]"),
-        ("[[sharding]]\ncalls_max = 1", 3, "[sharding]"),
-        ('serve = ["gpu"]', 3, "[worker]"),
-        ("check = true", 3, "unknown"),
-        ("leave-delay-s = 1\nleave_delay_s = 2", 4, "twice"),
-        ("shards = 2.5", 3, "whole number from 1 to 65536"),
-        ("shards = true", 3, "whole number"),
-        ("leave_delay_s = nan", 3, "seconds"),
-        ("name = 5", 3, "text"),
-        ("task = [\n  1,\n]", 3, "list"),
-        ('console = "yes"', 3, "on, read-only, off"),
-        ('listen = "9080"', 3, "host:port"),
-        ('api = "json:missing"', 3, "no function"),
-        ('api = "nowhere:api"', 3, "no module nowhere"),
-        ('projections = "json:loads"', 3, "--database"),
-        ('tls_key = "actorkit.toml"', 3, "together"),
-        ('[sharding]\npassivate_after_s = "10m"', 4, "seconds"),
-        ("[sharding]\npassivate_after_s = -1", 4, "from 0"),
-        ("[sharding]\npassivate_after_s = nan", 4, "from 0"),
-        ("[sharding]\ncalls_max = 0", 4, "from 1"),
-        ("[sharding]\ncalls_max = true", 4, "whole number"),
-        ('[sharding]\ncalls_max = "10.000"', 4, "whole number"),
-        ("[sharding]\ncalls_max = 10.000", 4, "whole number"),
-        ('[sharding]\nentities_max_bytes = "1 GB"', 4, "64 MiB"),
-        ("postgres = { archive = { reads_max = 1.5 } }", 3, "whole number"),
-        ("[workflows]\ninterruptions_max = 2", 4, "at least 3"),
-        ('[workflows]\npools = "all"', 4, "auto, workers, local"),
-        ("[cluster]\nlease_s = 1", 4, "a third"),
-        ('[actors.supervision]\ndecider = "stop"', 4, "Python"),
-        ("name = n1", 3, "TOML"),
-        ("name = \u201cn1\u201d", 3, "typographic"),
-        ('task = [\n"a:b",\n\n', 3, "TOML"),
+        ("jurnal = 1", "jurnal", "Did you mean journal?"),
+        ('tasks = ["a:b"]', "tasks", "Did you mean task?"),
+        ("passivate_after_s = 1", "passivate_after_s", "Did you mean sharding.passivate_after_s?"),
+        ("[shardng]\n\npassivate_after_s = 1", "shardng.passivate_after_s", "Did you mean sharding.passivate_after_s?"),
+        ("[sharding]\nlease_s = 9", "sharding.lease_s", "Did you mean cluster.lease_s?"),
+        ('[sharding]\napi = "a:b"', "sharding.api", "above the first"),
+        ("sharding = 5", "sharding", "[sharding]"),
+        ("[[sharding]]\ncalls_max = 1", "sharding", "[sharding]"),
+        ('serve = ["gpu"]', "serve", "[worker]"),
+        ("check = true", "check", "unknown"),
+        ("leave-delay-s = 1", "leave-delay-s", "Did you mean leave_delay_s?"),
+        ('remoting = "127.0.0.1:7"', "remoting", "takes no value"),
+        ("shards = 2.5", "shards", "whole number from 1 to 65536"),
+        ("shards = true", "shards", "whole number"),
+        ("leave_delay_s = nan", "leave_delay_s", "seconds"),
+        ("name = 5", "name", "text"),
+        ("task = [\n  1,\n]", "task", "list"),
+        ('console = "yes"', "console", "on, read-only, off"),
+        ('listen = "9080"', "listen", "host:port"),
+        ('api = "json:missing"', "api", "no function"),
+        ('api = "nowhere:api"', "api", "no module nowhere"),
+        ('projections = "json:loads"', "projections", "--database"),
+        ('tls_key = "actorkit.toml"', "tls_key", "together"),
+        ('[sharding]\npassivate_after_s = "10m"', "sharding.passivate_after_s", "seconds"),
+        ("[sharding]\npassivate_after_s = -1", "sharding.passivate_after_s", "from 0"),
+        ("[sharding]\npassivate_after_s = nan", "sharding.passivate_after_s", "from 0"),
+        ("[sharding]\ncalls_max = 0", "sharding.calls_max", "from 1"),
+        ("[sharding]\ncalls_max = true", "sharding.calls_max", "whole number"),
+        ('[sharding]\ncalls_max = "10.000"', "sharding.calls_max", "whole number"),
+        ("[sharding]\ncalls_max = 10.000", "sharding.calls_max", "whole number"),
+        ('[sharding]\nentities_max_bytes = "1 GB"', "sharding.entities_max_bytes", "64 MiB"),
+        ("postgres = { archive = { reads_max = 1.5 } }", "postgres.archive.reads_max", "whole number"),
+        ("[workflows]\ninterruptions_max = 2", "workflows.interruptions_max", "at least 3"),
+        ('[workflows]\npools = "all"', "workflows.pools", "auto, workers, local"),
+        ("[cluster]\nlease_s = 1", "cluster.lease_s", "a third"),
+        ('[actors.supervision]\ndecider = "stop"', "actors.supervision.decider", "Python"),
     ],
 )
-def test_a_mistake_in_the_file_is_named_with_its_line(member, text, line, expected):
+def test_a_mistake_in_the_file_is_named_with_its_key(member, text, key, expected):
     result = member(START + text)
     assert result.exit_code in (1, 2)
-    assert f"actorkit.toml, line {line}" in result.stderr
+    assert f"actorkit.toml: {key}" in result.stderr
     assert expected in result.stderr
     assert list(Path().iterdir()) == [FILE]
+
+
+@pytest.mark.parametrize("text", ["name = n1", "name = \u201cn1\u201d", "modules = []"])
+def test_invalid_toml_is_named_with_its_line(member, text):
+    result = member(f"{START}{text}\n")
+    assert result.exit_code == 2
+    assert "actorkit.toml is not valid TOML" in result.stderr
+    assert "line 3" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -212,7 +217,7 @@ def test_a_mistake_in_the_file_is_named_with_its_line(member, text, line, expect
         ("ACTORKIT_JOURNAL", "shop.db"),
         ("ACTORKIT_REMOTING", "9080"),
         ("ACTORKIT_SHARDING__CALLS_MAX", "1,000"),
-        ("ACTORKIT_PERSISTENCE__COMPACT_TRANSACTIONS", "maybe"),
+        ("ACTORKIT_SHARDING__SHED_LOAD", "maybe"),
         ("ACTORKIT_POSTGRES__ARCHIVE__READS_MAX", "-1"),
     ],
 )
@@ -288,24 +293,30 @@ SAVED = START + '# Grüße\nname = "n1"\ntask = [\n]\n\n[sharding]\ncalls_max = 
     [
         SAVED.replace("\n", "\r\n").encode("utf-8-sig"),
         SAVED.replace("\n", "\r").encode(),
-        SAVED.replace("\n", "\r\n").encode("utf-16"),
-        codecs.BOM_UTF16_BE + SAVED.encode("utf-16-be"),
-        SAVED.encode("utf-16-le"),
-        SAVED.encode("utf-32"),
-        SAVED.encode("cp1252"),
         SAVED.rstrip().encode(),
     ],
-    ids=["bom-crlf", "cr", "utf-16", "utf-16-be", "utf-16-unmarked", "utf-32", "cp1252", "no-last-newline"],
+    ids=["bom-crlf", "cr", "no-last-newline"],
 )
 def test_files_as_people_save_them_read_alike(member, data):
     shown = member(data, "--check").output
-    assert "name = n1  (actorkit.toml, line 4)" in shown
-    assert "sharding.calls_max = 5  (actorkit.toml, line 9)" in shown
+    assert "name = n1  (actorkit.toml)" in shown
+    assert "sharding.calls_max = 5  (actorkit.toml)" in shown
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32", "cp1252"])
+def test_another_encoding_is_refused_with_the_remedy(member, encoding):
+    result = member(SAVED.encode(encoding))
+    assert result.exit_code == 2
+    assert "UTF-8" in result.stderr
+    Path("password").write_text(f"{SECRET}ü", encoding)
+    result = member(f'journal = "{BARE}"\njournal_password_file = "password"', "json")
+    assert result.exit_code == 2
+    assert "UTF-8" in result.stderr
+    assert SECRET not in result.stderr
 
 
 def test_a_file_that_cannot_be_read_is_named(member):
     assert "line 3" in member((START + 'name = "Köln"').encode("cp1252")).stderr
-    assert "64 KiB" in member("#" * 100_000).stderr
     for name in ("missing.toml", "."):
         result = CliRunner().invoke(main, ["node"], env={"ACTORKIT_CONFIG": name})
         assert result.exit_code == 2
@@ -317,6 +328,8 @@ def test_a_file_that_cannot_be_read_is_named(member):
     [
         ("sharding.calls_max", "1e6", 1_000_000),
         ("sharding.calls_max", "10_000", 10_000),
+        ("sharding.entities_max_bytes", "5.36870912e+08", 512 << 20),
+        ("sharding.shed_load", "false", False),
         ("sharding.calls_max", "inf", sys.maxsize),
         ("sharding.passivate_after_s", "inf", math.inf),
         ("sharding.entities_max_bytes", '"1.5Gi"', 3 << 29),
@@ -364,10 +377,11 @@ GENERATED = settings(max_examples=60, deadline=None, suppress_health_check=[Heal
 
 @pytest.mark.thorough
 @GENERATED
-@given(LAYERS, LAYERS, st.booleans(), st.sampled_from(["\n", "\r\n"]), st.sampled_from(["utf-8", "utf-16"]), st.data())
+@given(
+    LAYERS, LAYERS, st.booleans(), st.sampled_from(["\n", "\r\n"]), st.sampled_from(["utf-8", "utf-8-sig"]), st.data()
+)
 def test_generated_layers_merge_like_dicts(member, in_file, in_environment, with_tables, end, encoding, data):
     lines = START.splitlines()
-    expected_lines = {}
     table = ()
     for key, value in sorted(in_file.items(), key=lambda item: item[0][:-1]):
         lines += data.draw(st.lists(st.sampled_from(["", "# [cluster]", "  # a = '''"]), max_size=2))
@@ -375,14 +389,13 @@ def test_generated_layers_merge_like_dicts(member, in_file, in_environment, with
             table = key[:-1]
             lines.append(f"[{'.'.join(table)}]  # a table")
         lines.append(f"{'.'.join(key[len(table) :])} = {value:_}")
-        expected_lines[key] = len(lines)
     variables = {variable_of(key): str(value) for key, value in in_environment.items()}
     shown = member(end.join(lines).encode(encoding), "--check", **variables).output
     for key, setting in settings_in(SystemSettings()):
         expected = (in_file | in_environment).get(key, setting.default)
         assert reduce(getattr, key, member.arguments["settings"]) == expected
     for key in in_file.keys() - in_environment.keys():
-        assert f"{'.'.join(key)} = {in_file[key]}  (actorkit.toml, line {expected_lines[key]})" in shown
+        assert f"{'.'.join(key)} = {in_file[key]}  (actorkit.toml)" in shown
 
 
 PIECES = ["[", "]", "[[", "]]", "{", "}", "a", "b", "a-b", "a_b", ".", " = ", "1", '"', "'''", "\n", ",", "#", "\0"]
@@ -392,13 +405,13 @@ STATEMENTS = ["[a]", "[[b]]", "[b.c]", "[a.d]", "e = [\n[1],\n]", "f = '''\n[a]\
 @pytest.mark.thorough
 @settings(GENERATED, max_examples=400)
 @given(st.lists(st.sampled_from(PIECES)).map("".join) | st.lists(st.sampled_from(STATEMENTS)).map("\n".join))
-def test_any_text_is_read_or_refused_with_a_line(member, text):
+def test_any_text_is_read_or_refused_with_the_files_name(member, text):
     FILE.write_text(text)
     try:
         places = [each.place for each in read_entries(FILE).values()]
     except ConfigError as error:
         places = [error.message]
-    assert all("line " in place for place in places)
+    assert all(place.startswith(str(FILE)) for place in places)
 
 
 def operator(*arguments, **variables):
@@ -422,7 +435,7 @@ def test_a_journal_is_created_with_the_shards_that_its_nodes_expect(member, text
 
 def test_a_wrong_number_of_shards_creates_no_journal(member):
     FILE.write_text(START + 'shards = "many"')
-    assert "line 3" in operator("journal", "init").stderr
+    assert "actorkit.toml: shards" in operator("journal", "init").stderr
     assert not Path("shop.db").exists()
 
 
@@ -482,7 +495,7 @@ def test_the_highest_layer_gives_the_password(member, monkeypatch, text, variabl
 def test_a_value_that_cannot_do_what_it_says_is_refused(member, line, expected):
     result = member(START + line, "--check")
     assert result.exit_code == 2
-    assert "line 3" in result.stderr
+    assert f"actorkit.toml: {line.partition(' ')[0]}" in result.stderr
     assert expected in result.stderr
 
 

@@ -1,4 +1,4 @@
-"""Options for the same thing have the same name in every command, and the former spellings still work."""
+"""Options for the same thing have the same name in every command."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -29,17 +29,17 @@ def commands(command=main, path="actorkit"):
 
 
 @pytest.mark.parametrize(
-    ("path", "arguments", "standard", "former"),
+    ("path", "arguments", "standard", "second"),
     [
-        ("drain", ["n1"], "--timeout-s", "--within-s"),
+        ("drain", ["n1", "--journal", "sqlite:///j.db"], "--timeout-s", "--within-s"),
         ("projection verify", ["a:B", *PLACES], "--every-s", "--every"),
         ("projection verify", ["a:B", *PLACES], "--delay-s", "--delay"),
         ("projection verify", ["a:B", *PLACES], "--lag-max-s", "--lag-max"),
         ("journal lag", ["a", "b"], "--lag-max-s", "--max-s"),
     ],
 )
-def test_a_former_spelling_means_the_same(path, arguments, standard, former):
-    assert parsed(path, [*arguments, standard, "7"]) == parsed(path, [*arguments, former, "7"])
+def test_a_second_spelling_means_the_same(path, arguments, standard, second):
+    assert parsed(path, [*arguments, standard, "7"]) == parsed(path, [*arguments, second, "7"])
     assert parsed(path, [*arguments, standard, "7"]) != parsed(path, [*arguments])
 
 
@@ -63,39 +63,34 @@ def test_a_journal_argument_can_be_given_as_an_option(name, rest):
 
 
 @pytest.mark.parametrize(
-    ("name", "standard", "former", "value"),
+    ("name", "standard", "second", "value"),
     [
         ("node", "--listen", "--remoting", "127.0.0.1:7"),
         ("analytics", "--every-s", "--every", "7"),
         ("replay", "--timeout-s", "--patience", "7"),
     ],
 )
-def test_the_demo_has_the_same_option_names(name, standard, former, value):
+def test_the_demo_has_the_same_option_names(name, standard, second, value):
     def params(*given):
         found = demo.commands[name].make_context(name, list(given)).params
         return {key: found[key] for key in found.keys() & {"listen", "every", "patience"}}
 
-    assert params(standard, value) == params(former, value) != params()
+    assert params(standard, value) == params(second, value) != params()
 
 
-@pytest.mark.parametrize("spelling", ["listen", "remoting"])
-def test_the_demo_reads_both_spellings_from_the_environment_and_from_a_file(spelling, tmp_path, monkeypatch):
-    node, file = demo.commands["node"], tmp_path / "node.toml"
-    file.write_text(f'{spelling} = "127.0.0.1:7"')
-    assert node.make_context("node", ["--config", str(file)]).params["listen"] == "127.0.0.1:7"
-    monkeypatch.setenv(f"ACTORKIT_{spelling.upper()}", "127.0.0.1:8")
-    assert node.make_context("node", []).params["listen"] == "127.0.0.1:8"
+@pytest.mark.parametrize("variable", ["ACTORKIT_LISTEN", "ACTORKIT_REMOTING"])
+def test_each_spelling_of_an_option_has_its_variable(variable, monkeypatch):
+    monkeypatch.setenv(variable, "127.0.0.1:8")
+    assert demo.commands["node"].make_context("node", []).params["listen"] == "127.0.0.1:8"
 
 
-def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):
+def test_older_than_takes_a_duration(monkeypatch):
     seen = []
     monkeypatch.setattr("actorkit.cli.runs.with_listing", lambda url, work: seen.append(work.args[0].started_before))
     earliest = datetime.now(UTC) - timedelta(hours=1.5)
-    for given in (["--older-than", "90m"], ["--older", "1.5"]):
-        assert CliRunner().invoke(main, ["runs", "--journal", "x", *given]).exit_code == 0
-    assert len(seen) == 2
-    assert all(earliest <= before <= datetime.now(UTC) - timedelta(hours=1.5) for before in seen)
-    assert CliRunner().invoke(main, ["runs", "--journal", "x", "--older", "1", "--older-than", "1h"]).exit_code == 2
+    assert CliRunner().invoke(main, ["runs", "--journal", "x", "--older-than", "90m"]).exit_code == 0
+    [before] = seen
+    assert earliest <= before <= datetime.now(UTC) - timedelta(hours=1.5)
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("15m", 900), ("1.5H", 5400), (" 30 d", 30 * 86_400)])

@@ -11,6 +11,7 @@ from actorkit.erasure.database import database_at
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.sqlite_paths import meant_file
 from actorkit.journal.urls import journal_from_url
 
 
@@ -70,3 +71,21 @@ def test_the_projections_database_and_the_vault_get_no_stray_text(tmp_path: Path
             database_at(stray, None)
     (tmp_path / "shop.db ").touch()
     assert engine_of(f"{url} ").url.database == f"{tmp_path}/shop.db "
+
+
+@pytest.mark.parametrize("name", ["${SHOP}.db", "$shop.db", "{{ shop }}.db", "report #2.db", 'shop.db"', r"shop.db\n"])
+def test_stray_text_names_only_a_file_that_exists(tmp_path: Path, name: str) -> None:
+    file = tmp_path / name
+    with pytest.raises(ConfigurationError, match="new, empty database"):
+        meant_file(str(file), "database")
+    file.touch()
+    assert meant_file(str(file), "database") == str(file)
+    assert meant_file(f"{file}\r", "database") == str(file)
+
+
+def test_a_new_file_may_lie_in_any_directory_that_exists(tmp_path: Path) -> None:
+    file = tmp_path / "Team #1" / "ann's.db"
+    with pytest.raises(ConfigurationError, match="new, empty database"):
+        meant_file(str(file), "database")
+    file.parent.mkdir()
+    assert meant_file(str(file), "database") == str(file)

@@ -7,7 +7,6 @@ and for a client's ``reservation_id``, and is refused where absence would do mor
 from __future__ import annotations
 
 import math
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
@@ -245,15 +244,13 @@ class Body(Generic[T]):
     def decode(self, body: bytes) -> T:
         """Raises ``Problem`` that says what is wrong, and where."""
         try:
-            if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-                return self._decode(body.decode("utf-16"))
-            return self._decode(body.removeprefix(BOM_UTF8))
+            return self._decode(body.decode("utf-8-sig"))
         except UnicodeDecodeError:
             raise Problem(400, "invalid-request", "The body is not UTF-8.") from None
         except (msgspec.MsgspecError, RecursionError) as error:
             raise _invalid("body", error) from None
 
-    def _decode(self, text: bytes | str) -> T:
+    def _decode(self, text: str) -> T:
         try:
             return self._decode_exact(text)
         except msgspec.ValidationError:

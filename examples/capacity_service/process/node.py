@@ -22,7 +22,6 @@ from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.page import PROGRAM
 from examples.capacity_service.http.routes import Stage, application
 from examples.capacity_service.http.tokens import BearerTokens
-from examples.capacity_service.process.files import read_text
 from examples.capacity_service.process.settings import Address, NodeSettings
 
 __all__ = ["CannotStart", "Node", "run_until_signal"]
@@ -140,12 +139,14 @@ def _tokens(file: Path | None) -> BearerTokens | None:
     if file is None:
         return None
     try:
-        return BearerTokens.parse(read_text(file))
+        return BearerTokens.parse(file.read_text("utf-8-sig"))
     except (OSError, ValueError) as error:
         raise CannotStart(f"Cannot use the tokens file {shown(str(file))}: {_reason(error)}") from error
 
 
 def _reason(error: Exception) -> str:
+    if isinstance(error, UnicodeDecodeError):  # Its own text quotes a byte, which may belong to a token.
+        return "it is not UTF-8; save it as UTF-8"
     if isinstance(error, OSError) and error.errno is not None and not isinstance(error, socket.gaierror):
         return os.strerror(error.errno)
     return " ".join(str(error).split()) or type(error).__name__
