@@ -210,8 +210,8 @@ class _LeftoverSweeper(Sweeper):
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""
         features = await store.features()
-        # No user has asked for this sweep, so it must not lock a release out. Any with transactions has deletion.
-        # That mark lets readers expect gaps. The mark "retention" would also make each new run depend on home.
+        # No user has asked for this sweep, so only the records of transactions justify the journal's first removal.
+        # The mark "deletion" lets readers expect gaps. The mark "retention" would make each new run depend on home.
         may_remove = not features.isdisjoint({"deletion", "retention"})
         if not may_remove and "transactions" not in features:
             return

@@ -59,14 +59,14 @@ async def test_a_feature_waits_for_old_nodes_to_stop_and_then_locks_them_out(rel
     async with ActorSystem(journal=url) as system:
         await system.store.use_feature("deletion")
         await system.store.upgrade()
-        assert await system.store.features() == {"archive", "deletion"}
+        assert await system.store.features() >= {"archive", "deletion"}
 
 
 async def test_a_running_node_of_this_release_does_not_prevent_a_feature(tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with ActorSystem(journal=url) as system, opened(url) as other:
         await asyncio.gather(other.use_feature("retention"), other.use_feature("retention"))
-        assert await system.store.features() == {"retention"}
+        assert "retention" in await system.store.features()
 
 
 async def test_a_copy_keeps_the_features_but_has_no_archive(tmp_path):

@@ -1,29 +1,138 @@
-"""A node's start waits for no release before 0.9.0, and then locks those out."""
+"""A node does not start beside a release before the previous one, and its start locks those releases out."""
 
+import asyncio
+import signal
+
+import msgspec
 import pytest
 
 from actorkit import ActorSystem
+from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError
+from actorkit.ids import NodeId
+from actorkit.journal.engine.features import SUPPORTED
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import parts_of
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
-from tests.compatibility.old_programs import OLD_NODE, old, opened
+from tests.compatibility.old_programs import old, opened, stop_old
+from tests.processes.freezing import freeze
+from tests.support.loops import BoundedLoop
 
-pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
+pytestmark = pytest.mark.short_lease
+
+COUNTING = """
+import asyncio, sys
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+
+class Counted(Event):
+    pass
+
+class Count(State):
+    count: int = 0
+
+    @applies(Counted)
+    def counted(self, event: Counted) -> None:
+        self.count += 1
+
+class Counter(PersistentActor[Count, Counted]):
+    @command
+    def add(self) -> int:
+        self.emit(Counted())
+        return self.state.count
+
+async def main():
+    async with ActorSystem(journal=sys.argv[1], name="counting") as system:
+        await system.served()
+        print("ready", flush=True)
+        while await asyncio.to_thread(sys.stdin.readline):
+            print("count", await system.get(Counter, "c").add(), flush=True)
+
+asyncio.run(main())
+"""
 
 
-@pytest.mark.parametrize("release", ["0.1.1", "0.4.0", "0.8.0"])
+async def add(node):
+    node.stdin.write(b"\n")
+    async for line in node.stdout:
+        if line.startswith(b"count "):
+            return int(line.split()[1])
+        node.said += line
+    raise AssertionError(node.said)
+
+
+def heartbeat_of(name, *supports, **labels):
+    member = Member(NodeId(name, "1"), "", labels=labels, release=name, supports=supports)
+    return msgspec.msgpack.encode((member, {}))
+
+
+@pytest.mark.slow
+@pytest.mark.cpu_max_s(15)
+@pytest.mark.parametrize(
+    "release",
+    [*(pytest.param(each, marks=pytest.mark.old_release) for each in ("0.1.1", "0.4.0")), "0.8.0"],
+)
 async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(tmp_path, url, release):
     released = unpack_release(release, tmp_path / release)
-    async with old(released, OLD_NODE, url) as node:
-        assert node.ready, node.said
-        with pytest.raises(ConfigurationError, match="older release"):
+    async with old(released, COUNTING, url) as node:
+        assert await add(node) == 1
+        with pytest.raises(ConfigurationError, match=r"counting.*Stop all older"):
             await ActorSystem(url).start()
         async with opened(url) as store:
             assert await store.features() == set()
-        node.kill()
-        await node.wait()
+        assert await add(node) == 2
+        await stop_old(node)
     async with ActorSystem(url) as system:
         await system.served()
-    async with old(released, OLD_NODE, url) as node:
-        assert not node.ready
-    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), OLD_NODE, url) as node:
-        assert node.ready, node.said
+        async with old(released, COUNTING, url) as node:
+            assert not node.ready
+            assert b"ConfigurationError" in node.said
+        assert system.ready
+    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), COUNTING, url) as node:
+        assert await add(node) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.old_release
+async def test_an_old_node_that_was_frozen_during_the_first_start_gets_no_shard_again(tmp_path, url):
+    async with old(unpack_release("0.8.0", tmp_path / "old"), COUNTING, url) as node:
+        assert await add(node) == 1
+        await freeze(node.pid, url)
+        async with ActorSystem(url, name="new") as system:
+            await system.served()
+            node.send_signal(signal.SIGCONT)
+            async for line in node.stdout:
+                if b"upgrade this node" in line:
+                    break
+            else:
+                pytest.fail("The old node has not complained.")
+            assert {each.owner.partition("#")[0] for each in await system.shards()} == {"new"}
+
+
+def test_an_old_node_with_a_long_lease_counts_as_running_between_its_heartbeats():
+    async def story():
+        journal = MemoryJournal()
+        await journal.open(4)
+        record = heartbeat_of("0.8.0", **{"actorkit.fact.lease_s": "60"})
+        await journal.announce("old#1", record, joins=True)
+        starting = asyncio.create_task(ActorSystem(journal).start())
+        await asyncio.sleep(20)
+        assert await journal.features() == set()
+        await journal.announce("old#1", record)
+        with pytest.raises(ConfigurationError, match=r"0\.8\.0"):
+            await starting
+
+    with asyncio.Runner(loop_factory=BoundedLoop) as runner:
+        runner.run(story())
+
+
+@pytest.mark.thorough
+async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path, monkeypatch):
+    """A backup that was taken during an earlier upgrade has such members."""
+    monkeypatch.setattr("actorkit.journal.engine.features._POLL_S", 0.01)
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with opened(url) as store:
+        await store.announce("old#1", heartbeat_of("0.8.0", **{"actorkit.fact.lease_s": "0.3"}), joins=True)
+        await store.announce("previous#1", heartbeat_of("0.9.0", *SUPPORTED.values()), joins=True)
+        async with ActorSystem(url):
+            assert "convoys" in await store.features()
+            assert "old#1" in [each.member for each in await parts_of(store).members.list_members()]

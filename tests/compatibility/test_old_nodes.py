@@ -34,7 +34,17 @@ COMPLAINT = b"upgrade this node"
 VERSIONS = [pytest.param("0.1.1", marks=pytest.mark.long), pytest.param("0.2.0", marks=pytest.mark.slow)]
 RELEASES = [release for release in COMMITS if release != "0.1.0"]
 """The releases that announce their members in the journal."""
-FIELDS = {"0.1.1": 8, "0.2.0": 10, "0.3.0": 12, "0.4.0": 13, "0.5.0": 13, "0.6.0": 13, "0.7.0": 13, "0.8.0": 13}
+FIELDS = {
+    "0.1.1": 8,
+    "0.2.0": 10,
+    "0.3.0": 12,
+    "0.4.0": 13,
+    "0.5.0": 13,
+    "0.6.0": 13,
+    "0.7.0": 13,
+    "0.8.0": 13,
+    "0.9.0": 13,
+}
 """The number of fields of ``Member`` in each release."""
 
 OLD_BANK = """
@@ -173,6 +183,8 @@ def record_of(version):
         supports = (SUPPORTED["compact_transactions"],)
     if version in ("0.5.0", "0.6.0", "0.7.0", "0.8.0"):
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["release_0_5"])
+    if version == "0.9.0":
+        supports = (SUPPORTED["compact_transactions"], SUPPORTED["convoys"], SUPPORTED["release_0_5"])
     fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=supports))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))
 
@@ -198,6 +210,7 @@ async def is_refused_at_start(released, url):
         ("compact_transactions", {"0.1.1", "0.2.0", "0.3.0"}),
         ("release_0_5", {"0.1.1", "0.2.0", "0.3.0", "0.4.0"}),
         ("convoys", {"0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"}),
+        ("release_0_10", {"0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"}),
     ],
 )
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)

@@ -7,12 +7,10 @@ from click.testing import CliRunner
 
 import actorkit
 from actorkit.cli.main import main
-from tests.compatibility.history import unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.docs.pages import DOCS, RUN, follow
 
 pytestmark = pytest.mark.thorough
-
-MANUALS = ("0.9.0",)
 
 
 def code_of(page):
@@ -22,16 +20,16 @@ def code_of(page):
 @pytest.mark.slow
 @pytest.mark.cpu_max_s(60)
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", with_previous(*MANUALS))
-def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
-    manual, *later = [unpack_release(each, tmp_path / each) / "docs" for each in MANUALS[MANUALS.index(release) :]]
+def test_a_reader_can_follow_the_manual_of_the_previous_release(tmp_path):
+    manual = unpack_release(PREVIOUS_RELEASE, tmp_path / "release") / "docs"
     pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]
     assert len(pages) > 20
     for page in pages:
-        # Other tests follow the later and the present pages, which may still have all of that code.
-        successors = [docs / page.relative_to(manual) for docs in (*later, DOCS)]
-        if not any(each.exists() and {*code_of(page)} <= {*code_of(each)} for each in successors):
-            (directory := tmp_path / "-".join(page.relative_to(manual).parts)).mkdir()
+        # Other tests follow the present page, which may still have all of that code.
+        present = DOCS / page.relative_to(manual)
+        if not present.exists() or not {*code_of(page)} <= {*code_of(present)}:
+            directory = tmp_path / "-".join(page.relative_to(manual).parts)
+            directory.mkdir()
             follow(page.read_text(encoding="utf-8"), directory)
 
 

@@ -120,7 +120,7 @@ def test_every_public_name_is_on_its_modules_page():
 def test_the_reference_shows_nothing_that_is_marked_as_internal():
     pages = api.pages()
     assert [name for name, text in pages.items() if re.search(r"Internal|own use|Only actorkit", text)] == []
-    assert "without_older_s" not in pages["actorkit.cluster"], "a method"
+    assert "with_latency_s" not in pages["actorkit.cluster"], "a method"
     assert "on_heartbeat" not in pages["actorkit.cluster"], "an attribute"
     assert "`async apply(" not in pages["actorkit.sql"], "an inherited method"
     assert "## InProgress" not in pages["actorkit.logs"], "a class"

@@ -257,7 +257,7 @@ async def test_a_wrapper_copies_mutable_arguments() -> None:
 def test_every_operation_of_the_memory_journal_is_known_as_a_read_or_a_write() -> None:
     """The simulated store would treat a write that ``WRITES`` lacks as a read, and lose it in every crash."""
     reads = ("read_", "find_", "count_", "list_", "load_", "scan_", "skim_", "recent_", "active_")
-    others = {"open", "close", "streams", "status", "unsettled", "features", "convoys_by_default"}
+    others = {"open", "close", "streams", "status", "unsettled", "features"}
     others |= {"has_attribute_table", "runs_with", "next_attribute_name", "attributed_runs"}
     operations = {name for name, member in vars(MemoryJournal).items() if inspect.iscoroutinefunction(member)}
     assert {name for name in operations - others if not name.startswith(reads)} == WRITES

@@ -253,13 +253,13 @@ async def test_an_outcome_stays_while_its_caller_can_repeat_the_command(journal)
 
 
 @pytest.mark.asyncio
-async def test_outcomes_stay_in_a_journal_that_an_old_release_can_still_open(journal):
+async def test_outcomes_stay_in_a_journal_that_removes_nothing_else(journal):
     clock = MovableClock()
     async with node(journal, clock) as system:
         with pytest.raises(Rejected):
             await system.get(Draft, "d").check.options(idempotency_key="k")()
         await later(system, clock, days=30)
-        assert await system.store.features() == frozenset()
+        assert (await system.store.features()).isdisjoint({"deletion", "retention"})
         assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 1
 
 

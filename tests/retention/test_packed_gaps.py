@@ -1,18 +1,13 @@
 """Gaps between archived records are packed into bitmaps, and every reader sees the same gaps as before."""
 
-import asyncio
 import random
 import sqlite3
 from contextlib import closing
 from datetime import timedelta
 
-import msgspec
 import pytest
 
 from actorkit import Run, workflow
-from actorkit.cluster.member import Member
-from actorkit.errors import ConfigurationError
-from actorkit.ids import NodeId
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.engine import packed_gaps
 from actorkit.journal.engine.packed_gaps import WINDOW, pack_gaps
@@ -21,8 +16,6 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.compatibility.history import unpack_release
-from tests.compatibility.old_programs import OLD_NODE, old
 from tests.replication.kit import cli
 from tests.retention.drafts import later, node, now
 from tests.retention.kit import MovableClock, Notebook, faults_of
@@ -62,38 +55,24 @@ async def test_removed_runs_leave_no_row_between_archived_records(database, tmp_
         assert len(await system.get(Notebook, "n").read()) == 80
 
 
-async def test_a_journal_of_an_earlier_release_is_packed_only_on_request(tmp_path):
+async def test_a_journal_of_an_earlier_release_is_packed_too(tmp_path):
     clock, file = MovableClock(), tmp_path / "journal.db"
     async with node(f"sqlite:///{file}", clock) as system:
         with closing(sqlite3.connect(file)) as db, db:
             db.execute("DELETE FROM meta WHERE name = 'packs_gaps'")
         await a_month(system, clock, 0, tmp_path / "cold")
-        assert "packing" not in await system.store.features()
-        assert (await cli("journal", "pack-gaps", f"sqlite:///{file}")).output == "Packed 40 gaps.\n"
+        assert "packing" in await system.store.features()
         assert await faults_of(system.store) == []
 
 
-async def test_packing_waits_for_the_nodes_of_release_0_2_0(tmp_path):
-    store = SqliteJournal(tmp_path / "journal.db")
-    fields_of_0_2_0 = msgspec.structs.astuple(Member(NodeId("old", "1"), "", protocol=2))[:10]
-    record = msgspec.msgpack.encode((fields_of_0_2_0, {}))
-
-    async def heartbeats():
-        while True:
-            await store.announce("old#1", record)
-            await asyncio.sleep(0.02)
-
-    await store.open(1)
-    await store.announce("old#1", record, joins=True)
-    beating = asyncio.create_task(heartbeats())
-    try:
-        await store.use_feature("retention")
-        with pytest.raises(ConfigurationError, match=r"packing.*old#1"):
-            await pack_gaps(store, {}, turn_on=True)
-    finally:
-        beating.cancel()
-        await asyncio.gather(beating, return_exceptions=True)
-        await store.close()
+async def test_the_command_packs_the_gaps_that_an_archiving_has_left(tmp_path, monkeypatch):
+    clock, file = MovableClock(), tmp_path / "journal.db"
+    async with node(f"sqlite:///{file}", clock) as system:
+        with monkeypatch.context() as patch:
+            patch.setattr(packed_gaps, "_ROWS_MIN", WINDOW)
+            await a_month(system, clock, 0, tmp_path / "cold")
+        assert (await cli("journal", "pack-gaps", f"sqlite:///{file}")).output == "Packed 40 gaps.\n"
+        assert await faults_of(system.store) == []
 
 
 async def test_packed_gaps_agree_with_a_model(database, monkeypatch):
@@ -131,20 +110,3 @@ async def test_packed_gaps_agree_with_a_model(database, monkeypatch):
         assert [n - start for last, first, _ in copied for n in range(first, last + 1)] == sorted(removed)
     finally:
         await store.close()
-
-
-@pytest.mark.slow
-@pytest.mark.old_release
-async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):
-    released, store = unpack_release("0.2.0", tmp_path / "released"), journal_from_url(database.url)
-    await store.open(1)
-    try:
-        async with old(released, OLD_NODE, database.url) as process:
-            assert process.ready, process.said
-            with pytest.raises(ConfigurationError, match=r"packing.*release"):
-                await pack_gaps(store, {}, turn_on=True)
-        await pack_gaps(store, {}, turn_on=True)
-    finally:
-        await store.close()
-    async with old(released, OLD_NODE, database.url) as process:
-        assert b"uses packing" in process.said

@@ -3,7 +3,7 @@
 import asyncpg
 import pytest
 
-from actorkit import ActorSystem, HandlerFailed
+from actorkit import ActorSystem
 from actorkit.journal.postgres import PostgresJournal
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old
@@ -13,7 +13,7 @@ from tests.retention.kit import Notebook, faults_of
 pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 
-async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_grant(postgres, tmp_path):
+async def test_deletion_needs_no_new_grant_after_the_upgrade_of_the_tables(postgres, tmp_path):
     role = postgres.new_schema()
     url = f"{postgres.url}&schema={role}"
     async with old(unpack_release("0.1.1", tmp_path), OLD_NODE, url) as node:
@@ -29,19 +29,14 @@ async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_gra
     finally:
         await owner.close()
 
+    store = PostgresJournal(url)
+    await store.open(None)
+    await store.upgrade()
+    await store.close()
     async with ActorSystem(url.replace("user=postgres", f"user={role}"), entities=[Notebook], settings=OFTEN) as system:
         notebook = system.get(Notebook, "n")
         await notebook.note("x", 30)
-        # A replay of several pages looks for an origin, whose table is missing.
         assert len((await system.state_at(Notebook, "n", version=29)).state.texts) == 29
-        with pytest.raises(HandlerFailed, match="journal upgrade"):
-            await notebook.close()
-        assert len(await notebook.read()) == 30
-
-        store = PostgresJournal(url)
-        await store.open(None)
-        await store.upgrade()
-        await store.close()
         await notebook.close()
         assert await notebook.read() == []
         assert await faults_of(system.store) == []

@@ -39,7 +39,6 @@ async def test_a_run_is_cancelled_at_its_time_limit(actor_system, overlap, start
     system, _ = await hourly(actor_system, lasts_s=9 * HOUR, overlap=overlap, timeout_s=1.4 * HOUR)
     await asyncio.sleep(4 * HOUR)
     assert (starts(), cancelled(), metrics(system)) == (started, ended, counted)
-    assert "steering" in await system.store.features()
 
 
 @pytest.mark.parametrize("overlap", ["skip", "allow"])
@@ -118,7 +117,6 @@ async def test_missed_ticks_are_counted(actor_system, catch_up, hours, missed):
     await asyncio.sleep(60)
     assert metrics(system) == {"missed": missed}
     assert (await read_schedule(system.store, "s")).skipped == missed
-    assert "steering" not in await system.store.features()
 
 
 @pytest.mark.parametrize("timeout_s", [0, -1, True, "60", float("nan"), float("inf")])

@@ -80,7 +80,5 @@ async def test_the_schedules_and_the_limit_of_0_2_0_continue_and_take_time_limit
         await only_these_run(store, "kept", "dropped")
     async with ActorSystem(url, schedules=schedules("kept", "added")) as system:
         await replaces_schedules_and_expires_a_hold(system, monkeypatch)
-        assert "steering" not in await system.store.features()
         await system.get(Schedule, "timed").set(Cron(distant_yearly_cron(), timeout_s=60).runs(sched_released, "timed"))
-        assert "steering" in await system.store.features()
         await LimitControl("sched-released").override(system, at_once=0)

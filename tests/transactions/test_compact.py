@@ -6,7 +6,6 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
-from structlog.testing import capture_logs
 
 from actorkit import (
     ActorSystem,
@@ -272,40 +271,13 @@ async def test_cleanup_does_not_turn_retention_on(url):
         assert (await verify_journal(system.store, lambda *_: None)).survey.faults == []
 
 
-async def test_a_node_says_once_that_it_writes_full_records():
+async def test_a_journal_that_has_had_full_records_gets_compact_ones():
     journal = MemoryJournal()
     await journal.open(4)
     await journal.use_feature("transactions")
     async with node(journal) as system:
-        with capture_logs() as logs:
-            for key in ("first", "second"):
-                await stay(system, key)
-        (warning,) = [each for each in logs if each["event"] == "transaction.full_records"]
-        assert "compact_transactions" in warning["why"]
-        assert await holders_of(system.store, "secret of a") == [*IDS]
-
-
-async def test_a_node_says_once_that_it_cannot_turn_compact_records_on_and_tries_again(monkeypatch):
-    journal = MemoryJournal()
-    await journal.open(4)
-    await journal.use_feature("transactions")
-    settings = SystemSettings(persistence=PersistenceSettings(compact_transactions=True))
-    attempts = []
-
-    async def fail(feature):
-        attempts.append(feature)
-        raise JournalUnavailable("Home is down.")
-
-    async with ActorSystem(journal, entities=[Guest], settings=settings) as system:
-        with monkeypatch.context() as patch, capture_logs() as logs:
-            patch.setattr(journal, "use_feature", fail)
-            for number in (1, 2):
-                await stay(system, f"full {number}")
-                await until(lambda number=number: len(attempts) == number)
-        (warning,) = [each for each in logs if each["event"] == "journal.feature_unavailable"]
-        assert warning["why"] == "Home is down."
-        await stay(system, "later")
-        await until(lambda: system.region.services.features.is_on("compact_transactions"))
+        await stay(system)
+        assert await holders_of(system.store, "secret of a") == ["a"]
 
 
 async def test_a_copy_answers_retries_and_stays_compact(url, tmp_path):

@@ -763,12 +763,12 @@ def test_slow_handlers_neither_block_the_loop_nor_run_again_and_again(slow):
     run(story)
 
 
-# --------------------------------------------------------------------------------------------------- the journal's mark
+# ---------------------------------------------------------------------------------------------------------- the setting
 
 
-@pytest.mark.parametrize(("journal", "convoys"), [(SlowJournal, True), (SlowJournal, False)])
-async def test_the_setting_decides_in_any_journal(actor_system, journal, convoys):
-    shop = await open_shop(actor_system, inner=journal(), convoys=convoys)
+@pytest.mark.parametrize("convoys", [True, False])
+async def test_the_setting_decides(actor_system, convoys):
+    shop = await open_shop(actor_system, inner=SlowJournal(), convoys=convoys)
     with capture_logs() as logs:
         await shop.sell(10, 2)
     assert [each for each in logs if each["log_level"] == "warning"] == []

@@ -1,7 +1,6 @@
 """An ordered projection never shows half of a transaction. Other tables, sinks and views may."""
 
 import asyncio
-import os
 import random
 import sys
 
@@ -17,7 +16,6 @@ from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.running import ordered
 from actorkit.projection.tools.verifying import verify_table
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from tests.compatibility.history import unpack_release
 from tests.projection.boxes import ask
 from tests.projection.conftest import url as url
 from tests.projection.kit import cli
@@ -233,39 +231,6 @@ async def test_a_damaged_description_stalls_it_before_the_transaction(scribe, jo
     async with Projections(journal, url, [ledger := Ledger()]) as tables:
         assert "journal verify" in await until(lambda: tables.problem(ledger))
         assert await ask(tables, EVENTS) == first
-
-
-OLD = """
-import asyncio, sys
-from actorkit.projection.engine import engine_of
-from actorkit.projection.progress import Progress
-
-async def main():
-    engine = engine_of(sys.argv[1])
-    try:
-        print(len(await Progress(engine, "ledger", 1, asyncio.Lock()).load([0])))
-    finally:
-        await engine.dispose()
-
-asyncio.run(main())
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.old_release
-@on_sqlite
-async def test_release_0_2_0_cannot_load_cursors_that_would_make_it_repeat_events(scribe, journal, url, tmp_path):
-    release, pipe = unpack_release("0.2.0", tmp_path), asyncio.subprocess.PIPE
-
-    async def load():
-        options = {"cwd": release, "env": {**os.environ, "PYTHONPATH": str(release)}, "stdout": pipe, "stderr": pipe}
-        return await (await asyncio.create_subprocess_exec(sys.executable, "-c", OLD, url, **options)).communicate()
-
-    await overlap(scribe)
-    await stop_at(99, journal, url)
-    assert b"ValueError" in (await load())[1]
-    await caught_up(journal, url)
-    assert await load() == (b"1\n", b"")
 
 
 @pytest.mark.slow

@@ -1,13 +1,13 @@
 """Readers do not wait for each other, a writer is not starved, and an exclusive query is named. On virtual time."""
 
 import asyncio
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 
 from actorkit import atomically
-from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.store import StoreConnection
 from tests.transactions.bank import Wallet
@@ -18,7 +18,7 @@ PAYERS = 32
 ROUNDS = 8
 
 
-def timed(work):
+def timed(work, **options):
     """Return the result of ``work(system)``, its virtual seconds, and the warnings about queries."""
 
     async def story(world):
@@ -29,7 +29,7 @@ def timed(work):
         return result, world.loop.now_s - began_s
 
     with patch("actorkit.transactions.coordinator._log") as log:
-        result, took_s = World(1, NodeSettings(entities=[Wallet])).run(story)
+        result, took_s = World(1, NodeSettings(entities=[Wallet], **options)).run(story)
     return result, took_s, [str(each) for each in log.warning.call_args_list]
 
 
@@ -101,9 +101,9 @@ def test_a_convoy_holds_a_price_list_once_for_all_its_payments():
     assert warnings == []
 
 
-def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy(monkeypatch):
-    monkeypatch.setattr(MemoryJournal, "convoys_by_default", AsyncMock(return_value=False))
-    _, _, [warning] = timed(lambda system: all_pay(system, "prices", with_transact=False, rounds=4))
+def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy():
+    settings = replace(NodeSettings().system, persistence=PersistenceSettings(convoys=False))
+    _, _, [warning] = timed(lambda system: all_pay(system, "prices", with_transact=False, rounds=4), system=settings)
     assert "transactions.Wallet/prices" in warning
     assert "system.transact" in warning
 

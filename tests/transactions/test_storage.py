@@ -246,7 +246,7 @@ async def test_a_store_without_promises_says_so_and_still_serves_snapshots():
         with pytest.raises(ConfigurationError, match="Promises"):
             await atomically(a.move(-5), z.move(5))
         assert await atomically(a.coins(), z.coins()) == (5, 0)
-        assert await system.store.features() == frozenset()
+        assert "transactions" not in await system.store.features()
 
 
 async def test_a_store_without_promises_does_not_serve_a_journal_that_may_have_some():

@@ -208,8 +208,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.old_release
-async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, tmp_path):
+async def test_a_role_that_may_not_migrate_reads_a_journal_of_0_1_1_and_its_node_names_the_command(postgres, tmp_path):
     released = unpack_release("0.1.1", tmp_path / "0.1.1")
     schema, (role, url) = postgres.new_schema(), await new_role(postgres)
     command = [sys.executable, "-c", CREATE_WITH_A_RELEASE, postgres.url, schema]
@@ -225,12 +224,12 @@ async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, 
         async with journal_at(url, schema) as journal:
             assert [each.payload for each in await journal.read_stream("pool/a", after=0, limit=9)] == [b"old"]
     assert "journal.upgrade_pending" in [each["event"] for each in logs]
+    with pytest.raises(ConfigurationError, match=f"{role}.*actorkit journal upgrade"):
+        await ActorSystem(f"{url}&schema={schema}", entities=[Purse]).start()
+    assert await sql(postgres, revision) == 0
+    assert (await cli("journal", "upgrade", f"{postgres.url}&schema={schema}")).exit_code == 0
     async with ActorSystem(f"{url}&schema={schema}", entities=[Purse]) as system:
         assert await system.get(Purse, "a").put(1) == 1
-        assert await sql(postgres, revision) == 0
-        assert (await cli("journal", "upgrade", f"{postgres.url}&schema={schema}")).exit_code == 0
-        assert await sql(postgres, revision) > 0
-        assert await system.get(Purse, "a").put(1) == 2
 
 
 async def test_a_new_node_refuses_two_promoted_standbys_in_either_order():
