@@ -25,17 +25,20 @@ _NAMED_MAX: Final = 5
 
 
 async def lock_out_older_releases(store: Store) -> None:
-    """Mark the journal, unless it has the marks. Raises ``ConfigurationError`` while an older release is running."""
+    """Mark the journal, unless it has the marks. Call ``check_older_stopped`` first."""
     used = await store.features()
-    if _FEATURE_OF_PREVIOUS not in used:
-        await _check_stopped(store)
     for feature in _MARKS:
         if feature not in used:
             await store.use_feature(feature)
 
 
-async def _check_stopped(store: Store) -> None:
-    """Wait until each older member has left, or has been silent for its lease. The mark would end a running one."""
+async def check_older_stopped(store: Store) -> None:
+    """Wait until each older member has left, or has been silent for its lease. The mark would end a running one.
+
+    Raises ``ConfigurationError`` at the first heartbeat of such a member.
+    """
+    if _FEATURE_OF_PREVIOUS in await store.features():
+        return
     older = await _older_members(store)
     beats = {presence.member: presence.beats for presence, _ in older}
     loop = asyncio.get_running_loop()

@@ -19,8 +19,10 @@ from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.events import Event
 from actorkit.persistence.extension.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
+from actorkit.persistence.messages import BUILT_IN_COMMANDS
 from actorkit.persistence.reminders import AHEAD_UTC, due_time_us, set_reminder
 from actorkit.persistence.state import State
+from actorkit.persistence.stored_timers import BEAT
 
 S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)
@@ -29,6 +31,8 @@ T = TypeVar("T")
 
 _SENDS_MAX: Final = 4096
 """The most messages that one command may send. The journal has this many message numbers for each command."""
+
+BUILT_IN_COMMANDS[BEAT.name] = BEAT
 
 
 def _is_period(value: object) -> bool:

@@ -21,7 +21,6 @@ from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.kinds import COMMAND, MESSAGES
 from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder
-from actorkit.persistence.stored_timers import BEAT
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.signatures import Signature
 
@@ -36,8 +35,8 @@ class _Delivery:
 DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
 """The built-in handler that every entity has for receiving messages and reminders. Its name is the empty string."""
 
-BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {BEAT.name: BEAT}
-"""Commands that the reminders of any entity may call, although no class declares them."""
+BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
+"""Commands that the reminders of any entity may call, although no class declares them. ``actor`` adds them."""
 
 ACTOR_COMMAND: Final = "actorkit.actor."
 """Precedes the command's name in a reminder of a sharded actor."""

@@ -8,13 +8,13 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.cluster.member import Member
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, EventMismatch
 from actorkit.ids import NodeId
 from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of
-from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
-from tests.compatibility.old_programs import old, opened, stop_old
+from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
+from tests.compatibility.old_programs import OLD_NODE, old, opened, stop_old
 from tests.processes.freezing import freeze
 from tests.support.loops import BoundedLoop
 
@@ -81,21 +81,26 @@ async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(t
             assert await store.features() == set()
         assert await add(node) == 2
         await stop_old(node)
-    async with ActorSystem(url) as system:
-        await system.served()
+    with pytest.raises(EventMismatch):
+        await ActorSystem(url).start()
+    async with opened(url) as store:
+        assert await store.features() == set(), "a refused start locks no release out"
+    async with old(PROJECT, COUNTING, url) as current:
+        assert await add(current) == 3
         async with old(released, COUNTING, url) as node:
             assert not node.ready
             assert b"ConfigurationError" in node.said
-        assert system.ready
+        assert await add(current) == 4
+        await stop_old(current)
     async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), COUNTING, url) as node:
-        assert await add(node) == 3
+        assert await add(node) == 5
 
 
 @pytest.mark.slow
 @pytest.mark.old_release
 async def test_an_old_node_that_was_frozen_during_the_first_start_gets_no_shard_again(tmp_path, url):
-    async with old(unpack_release("0.8.0", tmp_path / "old"), COUNTING, url) as node:
-        assert await add(node) == 1
+    async with old(unpack_release("0.8.0", tmp_path / "old"), OLD_NODE, url) as node:
+        assert node.ready, node.said
         await freeze(node.pid, url)
         async with ActorSystem(url, name="new") as system:
             await system.served()

@@ -34,17 +34,7 @@ COMPLAINT = b"upgrade this node"
 VERSIONS = [pytest.param("0.1.1", marks=pytest.mark.long), pytest.param("0.2.0", marks=pytest.mark.slow)]
 RELEASES = [release for release in COMMITS if release != "0.1.0"]
 """The releases that announce their members in the journal."""
-FIELDS = {
-    "0.1.1": 8,
-    "0.2.0": 10,
-    "0.3.0": 12,
-    "0.4.0": 13,
-    "0.5.0": 13,
-    "0.6.0": 13,
-    "0.7.0": 13,
-    "0.8.0": 13,
-    "0.9.0": 13,
-}
+FIELDS = dict.fromkeys(RELEASES, 13) | {"0.1.1": 8, "0.2.0": 10, "0.3.0": 12}
 """The number of fields of ``Member`` in each release."""
 
 OLD_BANK = """
