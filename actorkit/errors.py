@@ -431,7 +431,10 @@ class InvalidId(ConfigurationError):
 
 
 class InvalidCursor(ActorkitError, ValueError):
-    """A page's cursor is damaged, or belongs to another view or order. `Problem.of` turns this into HTTP status 400."""
+    """A page's cursor is damaged, or belongs to another view or order. Or `changes` cannot resume from a position.
+
+    `Problem.of` turns this into HTTP status 400.
+    """
 
 
 class InvalidToken(ActorkitError, ValueError):

@@ -271,6 +271,9 @@ class ActorSystem:
     async def start(self) -> None:
         """Open the journal and start accepting calls. `async with` calls this for you.
 
+        It then gives the views time to load: up to 5 seconds on a single node, and 1 second in a cluster. After that
+        they load in the background, and reads raise `Unavailable` until they have.
+
         If the start fails or is cancelled, everything is closed again. A stopped system can be started again, as a new
         incarnation of the node. If structlog is not configured yet, this sends its output to stderr, without the values
         of local variables.
@@ -301,6 +304,23 @@ class ActorSystem:
                 if not self._read_only:
                     types = self._types_at_start()
                     self._use(await assemble(self, self.settings, self._options, self._schemas, types, shutdown))
+        if self._parts is not None and self.__awaits_views__:
+            await self._let_views_load(self._parts)
+
+    __awaits_views__ = True
+    """False for the callers of ``start`` that wait for readiness themselves."""
+
+    async def _let_views_load(self, parts: NodeParts) -> None:
+        cluster = parts.clustering.cluster
+
+        def is_alone() -> bool:
+            return self._options.owns and sum(member.owns for member in cluster.members) == 1
+
+        try:
+            await parts.read_model.let_load(is_alone)
+        except asyncio.CancelledError:
+            await despite_cancellation(self.stop)
+            raise
 
     def _begin_incarnation(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -314,10 +334,6 @@ class ActorSystem:
             self._node = NodeId(self._node.name, self._options.randomness.token(8).hex())
         self._leaving = False
         self._failed = None
-        if self._parts is not None:
-            # The views of the previous incarnation will never show the new one's writes.
-            self._parts.read_model.connection.is_strict = True
-            self._parts.clustering.presences.connection.is_strict = True
         self._parts = None
 
     def _types_at_start(self) -> list[EntityType]:
@@ -826,7 +842,7 @@ class ActorSystem:
     def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
         """Return the read model of a published method or of a presence: `system.view(Pool.availability)`.
 
-        The view is complete when the system is `ready`. An earlier read that may lack entries warns.
+        The view is complete when the system is `ready`. An earlier read that may lack entries raises `Unavailable`.
 
         Args:
             published: A method marked with `@published`, accessed through its class. Or a `Presence`.

@@ -313,6 +313,7 @@ def slots_by_pool(serve: Sequence[str], default: int) -> dict[str, int]:
 class CommandSystem(ActorSystem):
     """Is ready only while all parts of the command run, so that a broken release replaces no working one."""
 
+    __awaits_views__ = False
     why_idle: str | None = "it is starting"
 
     @property

@@ -419,8 +419,6 @@ async def _until_loaded(system: ActorSystem, timeout_s: float | None) -> None:
     except ConfigurationError:
         return  # The system keeps no views.
     read_model = system.read_model
-    read_model.connection.is_strict = True
-    presences.connection.is_strict = True
     presences.use()
     wait_s = system.started_s + _LOADING_MAX_S - system.loop.time()
     if timeout_s is not None:

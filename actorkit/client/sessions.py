@@ -63,6 +63,7 @@ class Session(threading.Thread):
             self.ended.set()
 
     async def _serve(self) -> None:
+        self.system.__awaits_views__ = False  # Only ``Client.run`` needs them.
         try:
             await self.system.start()
         except BaseException as error:  # noqa: BLE001 - the callers get it

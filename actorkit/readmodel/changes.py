@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
-from actorkit.readmodel.conditions import id_set
+from actorkit.errors import InvalidCursor
 from actorkit.readmodel.reading.change_log import Topic
 from actorkit.readmodel.reading.guards import Guards
 from actorkit.readmodel.reading.index import ByRange, Entry
@@ -48,27 +48,16 @@ class Changes(Generic[V]):
     """
 
     def __init__(
-        self,
-        values: LwwMap[V],
-        conditions: Mapping[str, Any] | Filter,
-        where: Callable[[V], object] | None,
-        *,
-        ids: Iterable[str] | None = None,
-        present: bool,
-        after: int | None,
-        guards: Guards | None = None,
+        self, guards: Guards, filter: Filter, *, present: bool, after: int | None, hides_other_ids: bool
     ) -> None:
-        if isinstance(conditions, Filter):
-            filter = conditions
-            filtered = bool(filter.where or filter.conditions)
-        else:
-            filtered = where is not None or bool(conditions)
-            filter = Filter(values.indexes.find_conditions(conditions), id_set(ids))
-            if where is not None:
-                filter = filter._replace(where=(where,))
+        guards.check(())
+        if present:
+            guards.require(filter.ids)
+        values: LwwMap[V] = guards.values
+        filtered = bool(filter.where or filter.conditions)
         self._filter = filter
-        self._guards = guards or Guards.of_bare_map(values)
-        self._pacer = self._guards.connection.pacer
+        self._guards = guards
+        self._pacer = guards.connection.pacer
         self._values = values
         self._topics = _topics(values, filter)
         self._log = log = values.subscribe()
@@ -77,19 +66,25 @@ class Changes(Generic[V]):
         self._is_asleep = False
         """True while the reader waits, and no change has concerned it. It then counts as having read the whole log."""
         self._closed = False
-        if after is not None and not log.oldest <= after <= log.newest:
-            after = None
-        if after is not None and filtered and isinstance(conditions, Filter) and self._has_foreign_changes(after):
-            after = None
-        self.resumed = after is not None
+        self._fetched = log.newest
+        self.resumed = False
         """Whether the iterator continues from the position that was passed as `after`.
 
-        That is impossible once an entry that was removed after that position is forgotten, which takes ten seconds.
-        `Query.changes` has a further limit.
+        If not, it yields all existing entries, so discard those that you have. Resuming is impossible once an entry
+        that was removed after that position is forgotten, which takes ten seconds. `Query.changes` has a further limit.
         """
-        self._fetched = log.newest
         if after is not None:
-            self._fetched = after
+            number = after - guards.connection.first_position
+            why = self._why_not_resumable(number, hides_other_ids=hides_other_ids and filtered)
+            if not why:
+                self.resumed = True
+                self._fetched = number
+            elif not present:
+                self._unsubscribe()
+                raise InvalidCursor(
+                    f"{guards.name} cannot resume after the position {after}, because {why}. Pass present=True to get "
+                    "all entries in that case, and check resumed on the result."
+                )
         self._yielded_to = self._fetched
         log.readers.add(self)
         yields_present = present and not self.resumed
@@ -119,10 +114,15 @@ class Changes(Generic[V]):
         if filtered:
             self._known = set() if yields_present else {*matching, *log.since(self._fetched)}
 
-    def _has_foreign_changes(self, after: int) -> bool:
-        """Return whether resuming would report the removal of an id that may never have matched."""
-        changed = self._changed_since(after)
-        return len(changed) > self._search().size or len(self._matching(changed)) < len(changed)
+    def _why_not_resumable(self, after: int, *, hides_other_ids: bool) -> str:
+        if not self._log.oldest <= after <= self._log.newest:
+            return "that position is too old, or belongs to another node or an earlier start"
+        if hides_other_ids:
+            # Resuming would report the removal of an id that may never have matched.
+            changed = self._changed_since(after)
+            if len(changed) > self._search().size or len(self._matching(changed)) < len(changed):
+                return "an entry outside the query has changed since"
+        return ""
 
     def _may_check_at_once(self, keys: int) -> bool:
         return keys <= _KEYS_PER_STEP or (keys <= _CHECKED_AT_ONCE_MAX and self._pacer.admits(keys // _KEYS_PER_STEP))
@@ -210,13 +210,15 @@ class Changes(Generic[V]):
 
     @property
     def position(self) -> int | None:
-        """The cursor to pass to `changes(after=...)` to resume from here. It is valid only in this process.
+        """The cursor to pass to `changes(after=...)` to resume from here. It is valid only until this node stops.
 
         It is `None` while the iterator is still yielding the existing entries, as requested by `present=True`.
         """
         if not self._pending and not self._has_unchecked:
-            return self.read_to
-        return None if self._present else self._yielded_to
+            return self._guards.connection.first_position + self.read_to
+        if self._present:
+            return None
+        return self._guards.connection.first_position + self._yielded_to
 
     @property
     def read_to(self) -> int:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final, NamedTuple
-
-from actorkit.persistence.indexes import Declared
 
 
 class Anything(Enum):
@@ -41,7 +38,7 @@ class Range(NamedTuple):
 
 
 class _WithoutHigh(Range):
-    """The result of ``between(low, None)``, which ``select`` must tell from ``at_least(low)``."""
+    """The result of ``between(low, None)``, which a query must tell from ``at_least(low)``."""
 
 
 @dataclass(frozen=True)
@@ -93,27 +90,19 @@ def lacks_bound(range: Range) -> bool:
 
 
 def id_set(ids: Iterable[str] | Anything | None) -> frozenset[str] | None:
-    """Copy the argument ``ids``, which may be an iterator. ``None`` stands for all entities."""
-    if ids is None or isinstance(ids, Anything):
+    """Copy the argument ``ids``, which may be an iterator. Return ``None`` for ``ANY``."""
+    if isinstance(ids, Anything):
         return None
+    if ids is None:
+        raise TypeError("ids is None, which never means all entities. Pass ANY for that.")
     if isinstance(ids, str):
         raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
     return frozenset(ids)
 
 
-def is_condition(name: str, value: object, indexed: Declared) -> bool:
-    """Return whether the argument ``name`` of ``View.changes`` is a condition on an indexed field of the same name.
-
-    A value that suits the parameter stays its argument, because released programs rely on that. It causes a warning.
-    """
-    if value is None or all(field.name != name for field in indexed.fields):
-        return False
-    if not isinstance(value, int):
-        return True
-    warnings.warn(
-        f"changes({name}={value!r}) does not filter by the indexed field {name!r}, because changes has a parameter of "
-        f"that name. To filter, pass where=lambda value: value.{name} == {value!r}. Rename the field to end the "
-        "ambiguity.",
-        stacklevel=3,
+def none_error(field: str) -> TypeError:
+    """Return the error for ``None`` as a condition of ``View.find`` or ``View.changes``."""
+    return TypeError(
+        f"The condition on {field} is None. For an optional filter, pass ANY from actorkit.readmodel instead. To find "
+        f"the entries without a value, use select({field}=None)."
     )
-    return False

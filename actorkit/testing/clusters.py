@@ -442,6 +442,13 @@ async def _all_up(world: World) -> None:
         await asyncio.sleep(_POLL_S)
 
 
+async def _let_views_load(world: World) -> None:
+    """Wait for the views as long as the start of a real node would."""
+    until_s = world.loop.now_s + 1.0
+    while world.loop.now_s < until_s and any(each.system and each.system.read_model.not_ready for each in world.nodes):
+        await asyncio.sleep(_POLL_S)
+
+
 class SimulatedClusters:
     """Creates the simulated cluster of one test.
 
@@ -531,6 +538,7 @@ class SimulatedClusters:
             each.start()
         cluster = SimulatedCluster(world, dict.fromkeys(releases, node_settings))
         await _all_up(world)
+        await _let_views_load(world)
         if plan is None and swarm_s:
             plan = swarm(self.seed, [each.name for each in world.nodes], duration_s=swarm_s, partitions=partitions)
         if plan is not None:

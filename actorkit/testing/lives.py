@@ -192,6 +192,7 @@ class Lives:
             randomness=SeededRandomness(stream(0, process.name)),
             operations="",
         )
+        system.__awaits_views__ = False
         await system.start()
         self._systems.append(system)
         system.runner.services.begin_function = self._act

@@ -85,8 +85,8 @@ async def test_overdue_holds_are_freed_together_and_leave_no_reminder(actor_syst
     await pool.hold(7, "later", 600)
     await system.stop()
     actor_system.clock.jump(61)
-    system = await actor_system(Pool, journal=system.store)
     with mock.patch.object(Pool, "emit", autospec=True, side_effect=Pool.emit) as emit:
+        system = await actor_system(Pool, journal=system.store)
         await until_reserved(system.get(Pool, "p"), 7)
     assert len([call for call in emit.call_args_list if call.args[1:]]) == 23
     assert await reminders(system) == {"later"}

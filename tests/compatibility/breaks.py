@@ -48,6 +48,7 @@ INTENDED = {
         rf"setting SystemSettings\.persistence\.({_PERSISTENCE}): is gone",
         r"setting SystemSettings\.readmodel\.(check_s|flush_alone_s|push_all_max|push_peers|relay_after_s): is gone",
     ],
+    "`changes(after=...)` raises `InvalidCursor`": [r"name actorkit\.readmodel:Changes: .*"],
     "`actorkit runs --older` is gone": [r"cli actorkit runs --older: is gone"],
     "`PersistenceSettings.compact_transactions` is gone": [
         r"setting SystemSettings\.persistence\.compact_transactions: is gone"

@@ -140,10 +140,9 @@ async def test_a_view_that_is_asked_for_after_the_stop_leaves_nothing_running() 
     await system.stop()
     before = asyncio.all_tasks()
     view = system.view(Account.total)
-    assert len(view) == 0
+    with pytest.raises(Unavailable):
+        view.changes()
     assert asyncio.all_tasks() == before
-    async with asyncio.timeout(5):
-        assert [change async for change in view.changes()] == []
 
 
 async def test_plain_actors_live_beside_entities() -> None:

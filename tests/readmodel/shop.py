@@ -99,7 +99,7 @@ def running(cluster):
 
 
 def shown(node, view=Item.units):
-    return {id: entry.value for id, entry in node.system.view(view).items().items()}
+    return {id: entry.value for id, entry in node.system.view(view).partial().items().items()}
 
 
 async def every(condition, interval_s=0.05):

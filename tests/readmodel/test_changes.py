@@ -222,7 +222,6 @@ async def test_what_was_told_before_the_end_is_the_newest() -> None:
     values.publish("a", 1, 1)
     values.close()
     assert [change async for change in changes] == [("a", (1, 1))]
-    assert [change async for change in View(values).changes(present=True)] == [("a", (1, 1))]
 
 
 def test_those_who_follow_are_bounded_and_make_room_when_they_leave() -> None:

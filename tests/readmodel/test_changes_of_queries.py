@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
+from actorkit.errors import InvalidCursor
 from actorkit.persistence.indexes import by, by_each, by_range, declared_indexes
 from actorkit.readmodel import ANY, at_least, one_of
 from actorkit.readmodel.reading.lww_map import LwwMap
@@ -60,8 +61,6 @@ def test_a_missing_user_name_reveals_nothing_and_one_of_is_a_condition():
     assert view.select(to=None).changes(present=True).ready(5) == []
     changes = view.select(to=one_of(["ann", "cy"])).changes(present=True)
     assert [change.id for change in changes.ready(5)] == ["a", "c"]
-    with pytest.warns(UserWarning, match="to=None"):
-        assert len(view.changes(present=True, to=None).ready(5)) == 3
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.none() | LETTERS, st.integers(0, 3)), max_size=25))
@@ -139,7 +138,9 @@ def test_resuming_reveals_no_id_outside_the_query(conditions, is_removed):
     query = view.select(**conditions)
     position = query.changes().position
     values.publish("b", 2, None if is_removed else Letter("cy", ("blue",)))
-    changes = query.changes(after=position)
+    with pytest.raises(InvalidCursor, match="present=True"):
+        query.changes(after=position)
+    changes = query.changes(present=True, after=position)
     assert not changes.resumed
     assert changes.ready(5) == []
 
@@ -165,15 +166,14 @@ def test_a_query_resumes_across_its_own_changes_and_else_starts_again():
     assert view.select().changes(after=position).ready(5) == [("b", None)]
 
 
-def test_an_empty_mapping_reports_no_entry_that_came_and_went_unseen():
+def test_an_empty_mapping_is_no_filter():
     class Labelled(Struct, frozen=True):
         labels: dict[str, str]
 
     values = LwwMap(indexed=declared_indexes("Labelled", Labelled, [by_each("labels")]))
     changes = View(values).changes(labels={})
     values.publish("a", 1, Labelled({}))
-    values.publish("a", 2, None)
-    assert changes.ready(5) == []
+    assert [change.id for change in changes.ready(5)] == ["a"]
 
 
 async def test_a_long_list_of_ids_is_not_registered_for_each_wait():

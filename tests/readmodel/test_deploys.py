@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from actorkit import SystemSettings
+from actorkit.errors import InvalidCursor
 from actorkit.readmodel.replaying import catching_up, journal_reader
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.readmodel.replication import replicator
@@ -228,7 +229,8 @@ async def test_a_slow_reader_learns_of_a_forgotten_deletion_and_a_late_one_canno
     assert view.changes(after=position).resumed
     assert slow.ready(9) == [("i0", None)]
     await asyncio.sleep(1)
-    assert not view.changes(after=position).resumed
+    with pytest.raises(InvalidCursor):
+        view.changes(after=position)
     assert view.changes(after=slow.position).resumed
 
 

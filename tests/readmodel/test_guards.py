@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import warnings
 from dataclasses import dataclass
 from functools import partial
 
@@ -11,7 +10,7 @@ import pytest
 from actorkit import ActorSystem, Overloaded, PersistentActor, Presence, Unavailable, command, published
 from actorkit._util.loops import check_loop
 from actorkit.config import SystemSettings
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import InvalidCursor, JournalUnavailable
 from actorkit.readmodel import Query, View
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.persistence.actors import AccountState, Put
@@ -118,35 +117,54 @@ async def test_reads_without_a_partition():
 async def test_reads_before_the_view_has_loaded():
     async with ActorSystem("memory://", shards=4, owns=False) as system:
         view = system.view(GuardedSong.liked)
-        with pytest.warns(UserWarning, match="not loaded"):
-            assert len(view) == 0
-        system.read_model.connection.is_strict = True  # as in a Client
         assert await refused(view, Unavailable) == guarded_by("loaded")
 
 
-async def test_a_script_that_has_awaited_its_write_lists_all_entries_after_a_restart():
+async def test_a_view_is_complete_right_after_the_start():
     system = ActorSystem("memory://", shards=16)
     async with system:
         await asyncio.gather(*(system.get(GuardedSong, str(id)).like() for id in range(30)))
     async with system:
-        view = system.view(GuardedSong.liked)
-        await view.wait_for("0", version=1, deadline_s=5)
-        assert len(view) == 30
+        assert system.view(GuardedSong.liked).select().sum("likes") == 30
 
 
-async def test_reads_of_an_earlier_connection():
+async def test_a_start_does_not_wait_long_for_views_that_cannot_load():
+    system = ActorSystem("memory://", shards=4, owns=False)
+    async with asyncio.timeout(3), system:
+        assert system.view(GuardedSong.liked).incomplete
+
+
+async def test_a_start_that_is_cancelled_while_its_views_load_closes_everything():
+    system = ActorSystem("memory://", shards=4, owns=False)
+    starting = asyncio.create_task(system.start())
+    await until(lambda: system.is_running)
+    starting.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await starting
+    assert system.ready == "it has stopped"
+
+
+async def test_reads_after_the_stop_and_after_the_next_start():
     system = ActorSystem("memory://", shards=4)
     async with system:
         view = system.view(GuardedSong.liked)
-        await system.get(GuardedSong, "a").like()
-        await view.caught_up(deadline_s=60)
-        with warnings.catch_warnings(action="error"):
-            assert not await refused(view, Exception)
-    with pytest.warns(UserWarning, match="stopped"):
-        assert len(view) == 1
+        assert not await refused(view, Exception)
     assert view.incomplete
+    assert await refused(view, Unavailable) == guarded_by("connection")
     async with system:
         assert await refused(view, Unavailable) == guarded_by("connection")
+
+
+async def test_a_position_from_an_earlier_start_does_not_resume():
+    system = ActorSystem("memory://", shards=4)
+    async with system:
+        position = system.view(GuardedSong.liked).changes().position
+        await system.get(GuardedSong, "a").like()
+    async with system:
+        view = system.view(GuardedSong.liked)
+        with pytest.raises(InvalidCursor):
+            view.changes(after=position)
+        assert [change.id for change in view.changes(present=True, after=position).ready(5)] == ["a"]
 
 
 async def test_the_followers_of_a_presence_have_the_limit_of_the_settings():

@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 from actorkit import PersistentActor, published
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import Index, by, by_range, by_window, declared_indexes
-from actorkit.readmodel.conditions import after, at_least, at_most, before, between
+from actorkit.readmodel.conditions import ANY, after, at_least, at_most, before, between
 from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
@@ -56,7 +56,7 @@ def ranges(values: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 QUESTIONS = st.fixed_dictionaries(
     {},
     optional={
-        "region": st.sampled_from(["eu", "us", "nowhere", None]),
+        "region": st.sampled_from(["eu", "us", "nowhere", ANY]),
         "price": ranges(st.integers(-4, 4) | st.just(0.5)),
         "starts_at": ranges(TIMES),
         "ends_at": ranges(TIMES),
@@ -68,7 +68,7 @@ def all_that_meet(values: LwwMap[Slot], question: dict[str, Any]) -> list[str]:
     return [
         key
         for key, entry in sorted(values.entries.items())
-        if all(wanted is None or meets(getattr(entry.value, name), wanted) for name, wanted in question.items())
+        if all(wanted is ANY or meets(getattr(entry.value, name), wanted) for name, wanted in question.items())
     ]
 
 

@@ -1,7 +1,6 @@
 """The filters of a list page, long reads, and the privacy of entries outside a query."""
 
 import asyncio
-import warnings
 from decimal import Decimal
 from hashlib import blake2b
 from random import Random
@@ -12,7 +11,7 @@ import pytest
 from actorkit import Unavailable, by, by_range
 from actorkit.errors import DeclarationError, InvalidCursor
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import ANY, at_least, at_most, before, one_of
+from actorkit.readmodel import ANY, at_least, at_most, before, between, one_of
 from tests.readmodel.blog import Post, Posts, all_ids
 
 
@@ -69,14 +68,22 @@ def test_wrong_filters_are_refused():
         view.select().page(offset=-1)
 
 
-def test_a_condition_of_none_warns_and_any_does_not():
+@pytest.mark.parametrize(
+    "missing",
+    [{"author": None}, {"ids": None}, {"score": at_most(None)}, {"score": between(1, None)}],
+    ids=repr,
+)
+async def test_a_missing_value_never_matches_everything(missing):
     view = Posts({"a": Post("ann")}).view
     for read in [view.find, view.changes]:
-        with pytest.warns(UserWarning, match="author=None") as caught:
-            read(author=None)
-        assert caught[0].filename == __file__
-    with warnings.catch_warnings(action="error"):
-        assert list(view.find(author=ANY).entries) == ["a"]
+        with pytest.raises(TypeError, match="ANY"):
+            read(**missing)
+    with pytest.raises(TypeError, match="ANY"):
+        await view.find_async(**missing)
+    optional = dict.fromkeys(missing, ANY)
+    assert list(view.find(**optional).entries) == ["a"]
+    assert list((await view.find_async(**optional)).entries) == ["a"]
+    assert [change.id for change in view.changes(present=True, **optional).ready(5)] == ["a"]
 
 
 async def test_live_pages_with_other_ids_or_predicates_share_nothing():

@@ -126,7 +126,6 @@ async def test_a_follower_gets_only_pages_that_differ_and_an_idle_view_does_no_w
     assert blog.values.feeds._timer is None
     blog.values.close()
     await reader.task
-    assert [page async for page in blog.view.select().follow()] == []
 
 
 async def test_equal_queries_share_one_page_that_no_follower_can_change(computed: list[Any]) -> None:

@@ -45,6 +45,19 @@ async def three_nodes(simulated_cluster, **options):
     return cluster, *cluster.world.nodes
 
 
+async def test_the_first_read_on_a_running_node_works_and_one_on_a_joining_node_is_refused(simulated_cluster):
+    cluster, a, b, _ = await three_nodes(simulated_cluster)
+    assert shown(a) == {}
+    put(a, "van", 3)
+    await stop(cluster, b.name)
+    b.start()
+    await every(lambda: b.up, 0.0001)
+    with pytest.raises(Unavailable):
+        shown(b)
+    await every(lambda: not view_of(b).incomplete)
+    assert shown(b) == {"van": 3}
+
+
 @pytest.mark.parametrize("end", ["kill", "stop", "restart", "freeze"])
 async def test_entries_leave_with_their_node(simulated_cluster, end):
     cluster, a, b, c = await three_nodes(simulated_cluster)
@@ -158,7 +171,7 @@ async def test_the_writes_of_a_starting_node_beat_older_ones_after_a_clock_has_j
     leave = await hold(c, "shared", 3)
     with inside(c):
         vans.remove(c.system, "removed")
-    assert "kept" not in shown(c)
+    assert view_of(c).partial().get("kept") is None
     await cluster.heal()
     await agreed(cluster, {"kept": 1, "moved": 2, "brief": 2, "taken": 2, "shared": 3})
     await leave()
@@ -189,7 +202,7 @@ async def test_a_node_that_joins_is_incomplete_until_it_has_everything(simulated
     await asyncio.sleep(1)
     await start(cluster, c.name)
     view = view_of(c)
-    assert len(view) < len(expected)
+    assert len(view.partial()) < len(expected)
     while view.incomplete:
         await asyncio.sleep(0.001)
     assert shown(c) == expected
@@ -264,7 +277,11 @@ async def test_nothing_is_sent_or_scheduled_while_presence_is_unused_or_idle(sim
 
     monkeypatch.setattr(Remoting, "send", counted)
     cluster, *nodes = await three_nodes(simulated_cluster)
+    await every(lambda: all(node.system.presences.has_loaded for node in nodes))
+    await asyncio.sleep(1)
+    sent.clear()  # The nodes have told each other that they have no entries.
     assert await cluster.get(Item, "i").stock(1) == 1
+    await asyncio.sleep(5)
     assert not sent
     await hold(nodes[0], "held", 1)
     put(nodes[1], "van", 2, ttl_s=1)

@@ -1,6 +1,5 @@
 """A published method that is inherited, overridden or called, and indexed fields named like parameters of changes."""
 
-import warnings
 from dataclasses import dataclass
 
 import pytest
@@ -100,19 +99,16 @@ def guests(*indexes):
 
 
 @pytest.mark.parametrize(("name", "value"), [("present", True), ("present", False), ("after", 0)])
-def test_an_argument_that_could_be_a_condition_warns_at_the_call(name, value):
+def test_an_argument_that_could_be_a_condition_is_refused(name, value):
     _, view = guests(by("present", "after"))
-    with pytest.warns(UserWarning, match=f"indexed field '{name}'.*where=") as caught:
-        changes = view.changes(**{name: value})
-    assert caught[0].filename == __file__
-    assert [change.id for change in changes.ready(9)] == (["ann", "bob"] if value else [])
+    with pytest.raises(TypeError, match=f"indexed field '{name}'"):
+        view.changes(**{name: value})
 
 
-def test_unambiguous_uses_of_such_fields_work_without_a_warning():
+def test_a_query_can_filter_by_such_fields():
     values, view = guests(by_range("after"))
-    with warnings.catch_warnings(action="error"):
-        assert list(view.find(after=2).entries) == ["bob"]
-        changes = view.changes(present=True, after=at_least(2))
+    assert list(view.find(after=2).entries) == ["bob"]
+    changes = view.select(after=at_least(2)).changes(present=True)
     values.publish("cyd", 1, Guest(True, 0))
     assert [change.id for change in changes.ready(9)] == ["bob"]
     assert changes.ready(9) == []

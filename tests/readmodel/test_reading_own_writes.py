@@ -10,7 +10,7 @@ import pytest
 
 import actorkit
 from actorkit import CallError, OutcomeUnknown, Overloaded, Run, SystemSettings, command, published, workflow
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import JournalUnavailable, Unavailable
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.replication.catalog import Catalog
@@ -261,7 +261,7 @@ async def reads_under_faults(clusters, *, swarm_s=0.0, partitions=1):
         view, process = node.system.view(Item.units), node.process
 
         async def work():
-            with suppress(TimeoutError, JournalUnavailable):
+            with suppress(TimeoutError, JournalUnavailable, Unavailable):
                 await view.caught_up(token, deadline_s=2)
                 shown = view.partial().items()
                 is_fresh = all(id in shown and shown[id].version >= version for id, version in versions.items())

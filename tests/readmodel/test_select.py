@@ -234,8 +234,6 @@ def test_mistakes_are_refused() -> None:
         one_of("ann")
     with pytest.raises(TypeError, match="author"):
         view.find(author=one_of(["ann"]))
-    with pytest.raises(TypeError, match="tags"):
-        view.changes(tags=one_of(["sql"]))
     with pytest.raises(DeclarationError, match="likes"):
         view.select(likes=None)
     for order_by in ("author", "-likes", "", "--score"):

@@ -6,7 +6,6 @@ A long read is a generator that yields between its slices of work. It fails if t
 from __future__ import annotations
 
 import asyncio
-import warnings
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing
 from dataclasses import dataclass
@@ -27,27 +26,15 @@ _STOPPED: Final = "its ActorSystem has stopped, or its process has forked. After
 class Connection:
     """The state that views share from one start of a system to its stop."""
 
-    def __init__(self, waiting_max: int = _DEFAULTS.waiting_max) -> None:
+    def __init__(self, waiting_max: int = _DEFAULTS.waiting_max, *, first_position: int = 0) -> None:
         self.process = this_process()
-        self.is_strict = False
-        """Whether a read that is too early or too late raises: in a ``Client``, and once the system starts again.
-
-        Otherwise it warns, because released programs poll a view that is loading, and read its last state after a stop.
-        """
+        self.first_position = first_position
+        """Positions of ``Changes`` count from here. With the time of the start, those of earlier starts are lower."""
         self.pacer = Pacer()
         """Paces the subscriptions and live pages of all views."""
-        self._warned: set[tuple[str, str]] = set()
         self._turn = asyncio.Lock()
         self._waiting = 0
         self._waiting_max = waiting_max
-
-    def refuse_or_warn(self, name: str, why: str) -> None:
-        """Report a read whose result may be wrong."""
-        if self.is_strict:
-            raise Unavailable(name, why)
-        if (name, why) not in self._warned:
-            self._warned.add((name, why))
-            warnings.warn(f"{name} may lack entries, because {why}.", stacklevel=2)
 
     async def next_turn(self) -> None:
         """Wait until a long read may go on. Only one does in each turn of the loop, however many there are."""
@@ -81,7 +68,7 @@ class Guards:
     def check_current(self) -> None:
         """Check that the view still receives changes. Any thread may call it."""
         if self.values.feeds.closed or self.connection.process is not this_process():
-            self.connection.refuse_or_warn(self.name, _STOPPED)
+            raise Unavailable(self.name, _STOPPED)
 
     def check(self, ids: Iterable[str] | None) -> None:
         """Pass all guards, for a read that needs these entities, or all for ``None``."""
@@ -90,19 +77,13 @@ class Guards:
         if ids != ():
             self.require(ids)
 
-    def check_running(self, ids: Iterable[str] | None) -> None:
-        """Like ``check``, for the reads that no release has allowed after a stop."""
-        if self.values.feeds.closed:
-            raise Unavailable(self.name, _STOPPED)
-        self.check(ids)
-
     async def run(self, slices: Generator[object, None, T], ids: Iterable[str] | None) -> T:
         """Run a long read, and return its result."""
         with closing(slices):
-            self.check_running(ids)
+            self.check(ids)
             while True:
                 await self.connection.next_turn()
-                self.check_running(())
+                self.check(())
                 try:
                     next(slices)
                 except StopIteration as end:

@@ -66,7 +66,8 @@ class Missing:
         if not self._undecodable:
             return
         for shard in shards:
-            yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
+            keys = list(self._undecodable.get(shard, ()))  # A copy, because other threads may call this.
+            yield from (_entity_of(key) for key in keys if key.startswith(prefix))
 
     def not_decoded(self, key: str, data: bytes) -> None:
         """Record that another node's value cannot be decoded."""

@@ -83,7 +83,8 @@ class PageState:
 
     @cached_property
     def _view(self) -> View[PoolView]:
-        return self._system.view(Pool.availability)
+        """The page also shows a view that is still loading, and says that it is incomplete."""
+        return self._system.view(Pool.availability).partial()
 
     @cached_property
     def _changes(self) -> Changes[PoolView]:
