@@ -7,6 +7,9 @@ brings the plan to both pools, and the source checks that the terms still hold.
 The plan travels in the calls' context, because an idempotency key covers all arguments. The key thus covers only the
 client's request, and a retry gets the first result even if the terms have changed since. Only that result is stored, so
 a move that was not executed leaves its key free.
+
+``transact`` would need no plan, but its keys are apart from those of commands. A move and a change within one pool must
+share their keys, so that a key with another body is refused.
 """
 
 from __future__ import annotations
@@ -72,7 +75,7 @@ async def change_reservation(
         except IdempotencyKeyReused:
             if key is None or hold_s is not None:
                 raise
-            # An earlier release may have stored this move under the key, with other calls.
+            # Release 0.5.0 may have stored this move under the key, with other calls.
             released, answer = await repeat_move(system, source, target, part, quantity, key=key, left_s=left_s)
         return Changed(answer, {pool_id: released.version, to_pool_id: answer.version})
 

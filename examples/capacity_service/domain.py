@@ -33,6 +33,7 @@ __all__ = [
     "Hold",
     "InsufficientCapacity",
     "InvalidChange",
+    "OtherTerms",
     "Plan",
     "PlanNeeded",
     "PoolChange",
@@ -131,6 +132,10 @@ class VersionConflict(Rejected, code="version-conflict"):
 
 class PlanNeeded(Rejected, code="plan-needed", remembered=False):
     """A move has no ``Plan``, or an outdated one. The detail ``plan`` has the right one, as JSON."""
+
+
+class OtherTerms(Rejected, code="other-terms"):
+    """``Pool.move_out`` got wrong ``Terms``. The details have the right ones."""
 
 
 class PoolTooLarge(Rejected, code="overloaded", remembered=False):

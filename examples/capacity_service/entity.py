@@ -21,8 +21,7 @@ from examples.capacity_service.answers import (
     ReserveAnswer,
     time_text,
 )
-from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange, PoolEvent, PoolState
-from examples.capacity_service.former_moves import FormerCommands
+from examples.capacity_service.domain import OtherTerms, Plan, PlanNeeded, PoolChange, PoolEvent, PoolState, Terms
 from examples.capacity_service.ids import full_id, made_part
 
 __all__ = ["Pool", "PoolSettings", "describe"]
@@ -40,7 +39,7 @@ class PoolSettings(Struct, frozen=True, kw_only=True):
     """The most reservations that one pool remembers. It rejects further ones as ``overloaded``."""
 
 
-class Pool(FormerCommands, PersistentActor[PoolState, PoolEvent], name="pool"):
+class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     """A limited number of units, which are never oversold. Each change is one event."""
 
     settings: ClassVar[PoolSettings] = PoolSettings()
@@ -203,6 +202,19 @@ class Pool(FormerCommands, PersistentActor[PoolState, PoolEvent], name="pool"):
             ends_at=state.ends_at,
             labels=state.labels,
         )
+
+    @command
+    def move_out(self, part: str, quantity: int | None, terms: Terms) -> ReleaseAnswer:
+        """The ``depart`` of ``former_moves.py``. Stored idempotency keys cover its name and arguments."""
+        right = domain.terms_of_move(self.state, self.entity_id, part, quantity, self.context.now)
+        if terms != right:
+            raise OtherTerms("repeat the move with these terms", quantity=right.quantity, expires_at=right.expires_at)
+        return self._release(part, None)
+
+    @command
+    def move_in(self, terms: Terms) -> ReserveAnswer:
+        """The ``arrive`` of ``former_moves.py``."""
+        return self._grant(terms.quantity, None, terms.expires_at)
 
     def _state_of(self, part: str) -> ReservationState:
         pool_id = self.entity_id
