@@ -196,7 +196,6 @@ class Released(Event, name="released"):
     """The full id of the successor, if the units went to another pool."""
 
 
-# A field in `Reserved` would not do: an older release would ignore it, and keep the units for ever.
 class Held(Event, name="held"):
     """Units are held under a new reservation, which expires unless it is confirmed."""
 
@@ -299,8 +298,6 @@ class PoolState(State):
     slots: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
     """The parts of the unconfirmed holds, by the slot in which they end. No list is empty."""
     closes_at: datetime | None = None
-    has_lost_closes_at: bool = False
-    """A node of 0.8.0 has opened the pool. The reminder for its former ``closes_at`` may still be set."""
     first_ends: dict[str, datetime] = field(default_factory=dict[str, datetime])
     """The ``expires_at`` of the first answer, for each active reservation whose hold has got another end."""
 
@@ -338,7 +335,6 @@ class PoolState(State):
             self.labels = event.labels
         if event.closes_at is not UNSET:
             self.closes_at = event.closes_at
-            self.has_lost_closes_at = False
 
     @applies(PoolClosed)
     def was_closed(self, event: PoolClosed) -> None:
@@ -347,10 +343,7 @@ class PoolState(State):
 
     @applies(PoolOpened)
     def was_opened(self, event: PoolOpened) -> None:
-        # A node of 0.8.0 cannot remove a time that has passed, which would close the pool again after an upgrade.
-        if self.closes_at is not None:
-            self.closes_at = None
-            self.has_lost_closes_at = True
+        self.closes_at = None  # The event repeats a time that stays.
         self.changed(event)
         self.closed = False
 
@@ -490,7 +483,7 @@ class Plan(Struct, frozen=True):
 
     part: str
     terms: Terms
-    confirmed: bool = False
+    confirmed: bool
 
 
 def is_closed(state: PoolState, now: datetime | None) -> bool:
@@ -516,8 +509,6 @@ def change(state: PoolState, wanted: PoolChange) -> PoolCreated | PoolChanged | 
         value = getattr(wanted, name)
         if value is not UNSET and value != getattr(state, name):
             new[name] = value
-    if wanted.closes_at is None and state.has_lost_closes_at:
-        new["closes_at"] = None
     return PoolChanged(**new) if new else None
 
 

@@ -48,7 +48,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     @command
     def change(self, wanted: PoolChange) -> PoolAnswer:
         """Create the pool, or change the given members."""
-        return self._change(wanted, domain.adjust(self.state, wanted, None, None, None, self._now_for(wanted)))
+        return self._change(domain.adjust(self.state, wanted, None, None, None, self._now_for(wanted)))
 
     @command
     def adjust(
@@ -60,7 +60,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     ) -> PoolAnswer:
         """Like ``change``, but it can also add capacity, require a version, and close or open the pool."""
         event = domain.adjust(self.state, wanted, add_capacity, if_version, closed, self._now_for(wanted))
-        return self._change(wanted, event)
+        return self._change(event)
 
     @command
     def reserve(self, quantity: int, client_part: str | None) -> ReserveAnswer:
@@ -238,13 +238,13 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             return None
         return self.context.now
 
-    def _change(self, wanted: PoolChange, event: PoolEvent | None) -> PoolAnswer:
+    def _change(self, event: PoolEvent | None) -> PoolAnswer:
         domain.check_id("a pool's id", self.entity_id)
         state = self.state
         closes_at_before = state.closes_at
         self._record(event)
         # Without an event, `forget` would take a number in the journal, and the pool's version would fall behind.
-        if event is not None and (wanted.closes_at is None or state.closes_at != closes_at_before):
+        if state.closes_at != closes_at_before:
             if state.closes_at is not None and state.closes_at > self.context.now:
                 self.remind(_CLOSING, self.adjust(PoolChange(), closed=True), at=state.closes_at)
             else:

@@ -126,7 +126,7 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
     await pool.release("old", None)
     held = await pool.hold(2, "a", 60)
     before = await pool.describe()
-    plan = Plan("~new", Terms(2, datetime.fromisoformat(held.expires_at)))
+    plan = Plan("~new", Terms(2, datetime.fromisoformat(held.expires_at)), confirmed=False)
     with context(move=msgspec.json.encode(plan).decode()):
         depart = pool.depart("a", None, "q")
         arrive = pool.arrive()

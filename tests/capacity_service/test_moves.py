@@ -58,7 +58,7 @@ async def test_every_answer_about_the_old_id_names_the_successor(service: Client
     assert (await service.release("p~a", quantity=1)).body == nothing_freed
     assert await reserved(service) == [0, 2]
 
-    # A client of 0.5.0 may cancel a booking by all the ids that it has had.
+    # A client may cancel a booking by all the ids that it has had.
     both = await service.post("release-all", {"releases": [old, {"reservation_id": new}]})
     of_old, of_new = both.body["releases"]
     assert of_old == nothing_freed

@@ -207,7 +207,8 @@ async def test_removing_a_closing_time_that_is_not_set_hides_no_later_reservatio
 
 
 @pytest.mark.thorough
-def test_a_pool_that_an_older_node_has_opened_stays_open_and_its_closing_can_be_cancelled(sim_seed):
+def test_a_stored_opening_without_a_time_removes_it_and_its_reminder_can_be_replaced(sim_seed):
+    """Release 0.8.0 stored such events, and left the reminder set."""
     clusters = SimulatedClusters(sim_seed)
 
     async def reopen(system):
@@ -224,6 +225,7 @@ def test_a_pool_that_an_older_node_has_opened_stays_open_and_its_closing_can_be_
             ):
                 await pool.adjust(PoolChange(), closed=False)
             if pool_id == "cancelled":
+                await pool.change(PoolChange(closes_at=closes_at))
                 await pool.change(PoolChange(closes_at=None))
             await asyncio.sleep(3)
             closed[pool_id] = (await pool.describe()).closed is True

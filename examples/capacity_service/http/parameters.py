@@ -33,7 +33,7 @@ _LACKED: Final = {
 
 
 def check_names(request: web.Request, route: str) -> None:
-    """Refuse a parameter if the answer would be wrong without its effect. Ignore all others, as 0.8.0 did."""
+    """Refuse a parameter if the answer would be wrong without its effect. Ignore all others."""
     query = request.query
     taken = _TAKEN.get(route, ())
     for name, text in query.items():
