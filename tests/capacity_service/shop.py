@@ -50,9 +50,7 @@ class Answer(NamedTuple):
 class Shop:
     """``send(path, body, key)`` makes one request to any node, and returns an ``Answer``. A GET has no body."""
 
-    def __init__(self, send, seed, pools=("east", "west"), *, as_of_0_8=False):
-        """With ``as_of_0_8``, it makes only the requests that a node of that release takes."""
-        self._as_of_0_8 = as_of_0_8
+    def __init__(self, send, seed, pools=("east", "west")):
         self._lists = []
         self._soon = None
         """The end of the latest hold, which is a time in the near future by the service's clock."""
@@ -136,7 +134,7 @@ class Shop:
         if random.random() < 0.6:
             # The next calls race the expiry.
             await asyncio.sleep((due_us - _now_us()) / 1e6 + random.uniform(-0.03, 0.03))
-        if not self._as_of_0_8 and random.random() < 0.3:
+        if random.random() < 0.3:
             # The payment starts.
             await self._extend(ids[0])
         first = ids[0]
@@ -146,7 +144,7 @@ class Shop:
         elif random.random() < 0.8:
             await self._confirm(ids)
         await asyncio.sleep(random.uniform(0, 0.3))
-        if not self._as_of_0_8 and random.random() < 0.2:
+        if random.random() < 0.2:
             await self._fail_payment(ids[0])
         if random.random() < 0.3:
             ids[0] = await self._alter(ids[0])
@@ -161,7 +159,7 @@ class Shop:
         seen = (await self._describe(pool)).body
         await self._browse()
         await asyncio.sleep(random.choice([0, 0.2]))
-        if self._soon and not self._as_of_0_8 and random.random() < 0.3:
+        if self._soon and random.random() < 0.3:
             await self._adjust(pool, closes_at=self._soon)
             await asyncio.sleep(HOLD_S * random.uniform(0.7, 1.2))
             if (await self._describe(pool)).body.get("closed"):
@@ -182,8 +180,6 @@ class Shop:
     async def _audit(self):
         """Read all reservations of a pool, each page from any node."""
         await asyncio.sleep(0.5)
-        if self._as_of_0_8:
-            return
         pool = self._random.choice(self.pools)
         version = (await self._describe(pool)).body["version"]
         parts = []
@@ -280,7 +276,7 @@ class Shop:
         [target] = [pool for pool in self.pools if not id.startswith(f"{pool}~")]
         began_us = _now_us()
         hold_s = None
-        if not self._as_of_0_8 and self._random.random() < 0.2:
+        if self._random.random() < 0.2:
             hold_s = HOLD_S
         answer = await self._write(
             "change", _given(reservation_id=id, pool_id=target, quantity=quantity, hold_s=hold_s)

@@ -80,7 +80,7 @@ async def test_a_deploy_fails_no_request(tmp_path, url, version):
         story = Story(nodes, seed=1)
         await story.create_pools()
         send = Balancer(nodes).send
-        shop = Shop(send, seed=1, as_of_0_8=True)
+        shop = Shop(send, seed=1)
 
         async with story.load(callers=4):
             await story.progress(100)

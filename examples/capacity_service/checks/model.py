@@ -43,7 +43,8 @@ class Granted(NamedTuple):
     version: int
     released_us: int = 0
     """When the release of its last units was sent, or 0 while it holds some."""
-    hold: Literal["", "unconfirmed", "confirmed", "expired"] = ""
+    hold: Literal["", "unconfirmed", "confirmed", "expired", "unknown"] = ""
+    """Only the other pool knows whether a permanent reservation that has moved here was once a hold."""
     expires_at: str = ""
     """Empty for a plain reservation, and for a hold whose answer was lost."""
     resized_to: int = 0
@@ -92,8 +93,6 @@ class _Answer(NamedTuple):
     """The code of a rejection."""
     makes_id: Granted | None = None
     """The grant whose id the service makes; the answer says which."""
-    may_be_confirmed: bool = False
-    """Whether the answer may have ``confirmed``. It need not, because a node of 0.8.0 never says so."""
 
 
 class PoolModel(Model[PoolSeen]):
@@ -246,8 +245,7 @@ def _new_grant(state: PoolSeen, pool_id: str, operation: Operation, part: str | 
     if is_hold:
         granted = granted._replace(hold="unconfirmed", expires_at=_answered_expiry(operation))
     elif operation.name == "arrive":
-        # Only the other pool knows whether the reservation was once a hold.
-        granted = granted._replace(hold="confirmed")
+        granted = granted._replace(hold="unknown")
     if part is None:
         return _Answer(after, _grant(pool_id, "", granted), makes_id=granted)
     return _Answer(after._replace(granted=state.granted.set(part, granted)), _grant(pool_id, part, granted))
@@ -467,7 +465,9 @@ def _reservation(state: PoolSeen, pool_id: str, part: str) -> _Answer:
         **_shown_expiry(known),
         **_shown_successor(known),
     }
-    return _Answer(state, members, may_be_confirmed=known.hold == "confirmed")
+    if known.hold != "unknown":
+        members["confirmed"] = known.hold == "confirmed"
+    return _Answer(state, members)
 
 
 # ---------------------------------------------------------------------------------------------------- what was said
@@ -488,9 +488,7 @@ def _told(answer: _Answer, operation: Operation) -> PoolSeen | None:
         # Other details may be missing, but not the successor.
         said = {"moved_to": None, **operation.details}
         return answer.after if all(said.get(name, value) == value for name, value in answer.members.items()) else None
-    said = operation.value
-    if said.get("confirmed") and not answer.may_be_confirmed:
-        return None
+    said = {"confirmed": False, **operation.value}
     if any(said.get(name) != value for name, value in answer.members.items()):
         return None
     if answer.makes_id is None:
