@@ -95,8 +95,8 @@ def decode_writes(text: str) -> list[Token]:
 class BearerTokens:
     """The tokens that clients may show, kept as digests: a comparison of digests does not tell how near a guess was."""
 
-    def __init__(self, tokens: Iterable[str], roles: Mapping[str, str] | None = None) -> None:
-        self._roles = {_digest(token): (roles or {}).get(token, "") for token in tokens}
+    def __init__(self, roles: Mapping[str, str]) -> None:
+        self._roles = {_digest(token): role for token, role in roles.items()}
 
     @classmethod
     def parse(cls, text: str) -> BearerTokens:
@@ -114,7 +114,7 @@ class BearerTokens:
                 )
             if roles.setdefault(token, role) != role:
                 raise ValueError(f"token {number} has another role on an earlier line: remove one of them")
-        return cls(roles, roles)
+        return cls(roles)
 
     def role(self, authorization: str) -> str | None:
         """Return the role of the token in an ``Authorization``: empty if it has none, and ``None`` if it is unknown."""
@@ -122,10 +122,6 @@ class BearerTokens:
         if scheme.lower() != "bearer":
             return None
         return self._roles.get(_digest(token.strip()))
-
-    def has(self, authorization: str) -> bool:
-        """Whether a request's ``Authorization`` shows one of them that may do everything."""
-        return self.role(authorization) == ""
 
 
 def _digest(token: str) -> bytes:

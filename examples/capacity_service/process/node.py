@@ -50,8 +50,6 @@ class Node:
         self.stage = Stage.STARTING
         self._labels: dict[str, str] = {}
         self.system = _system(settings, self._labels)
-        self.leave_requested = asyncio.Event()
-        """Set by a signal or by an operator. The caller of ``start`` then stops the node."""
         app = application(
             self.system,
             deadline_s=settings.request_deadline_s,
@@ -115,12 +113,7 @@ class Node:
 def _system(settings: NodeSettings, labels: dict[str, str]) -> ActorSystem:
     defaults = settings.system
     persistence = msgspec.structs.replace(defaults.persistence, keys_max=settings.keys_max)
-    member: dict[str, Any] = {"operations": ""}
-    addresses = {"listen": settings.remoting, "advertise": settings.advertise, "operations": settings.operations}
-    for name, address in addresses.items():
-        if address is not None:
-            member[name] = str(address)
-    member.update(settings.member)
+    member: dict[str, Any] = {"operations": "", **settings.member}
     try:
         return ActorSystem(
             journal=settings.journal,
@@ -156,14 +149,12 @@ async def run_until_signal(settings: NodeSettings, announce: Callable[[Node], No
     """Runs a node until SIGTERM or SIGINT; a second signal ends the process at once. Raises ``CannotStart``."""
     loop = asyncio.get_running_loop()
     node = Node(settings)
-    signalled = False
+    signalled = asyncio.Event()
 
     def on_signal(number: int) -> None:
-        nonlocal signalled
-        if signalled:
+        if signalled.is_set():
             os._exit(128 + number)
-        signalled = True
-        node.leave_requested.set()
+        signalled.set()
         starting.cancel()
 
     starting = loop.create_task(node.start())
@@ -176,7 +167,7 @@ async def run_until_signal(settings: NodeSettings, announce: Callable[[Node], No
     announce(node)
     if settings.http_tokens is None and settings.http.host not in _LOOPBACK:
         _log.warning("http.open_to_all", http=node.http_address, advice="set --http-tokens")
-    await node.leave_requested.wait()
+    await signalled.wait()
     _log.info("node.stopping", name=settings.name)
     await node.stop()
     _log.info("node.stopped", name=settings.name)

@@ -40,15 +40,9 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     request_deadline_s: float
     released_memory_s: float
     keys_max: int
-    remoting: Address | None = None
-    """The address for other nodes. ``None`` takes a free port on the interface that reaches the journal."""
-    advertise: Address | None = None
-    """The address at which other nodes reach this one, if it differs from ``remoting``."""
-    operations: Address | None = None
-    """The address of the operations port, or ``None`` for no such port."""
     system: SystemSettings = SystemSettings()
     member: dict[str, Any] = {}
-    """Further arguments of the ``ActorSystem``, such as TLS. They override the addresses above."""
+    """Further arguments of the ``ActorSystem``, such as its addresses and TLS."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
     program: str = "actorkit demo"
