@@ -269,3 +269,20 @@ def test_every_member_of_an_answer_counts(member: str) -> None:
     wrong = "other" if isinstance(operations[2].value[member], str) else 99
     operations[2] = msgspec.structs.replace(operations[2], value={**operations[2].value, member: wrong})
     assert check_entity(ENTITY, operations, PoolModel()).verdict is Verdict.WRONG
+
+
+@pytest.mark.parametrize("is_hold", [False, True])
+@pytest.mark.parametrize("says_confirmed", [False, True])
+def test_only_a_confirmed_hold_says_so_and_it_must(is_hold: bool, says_confirmed: bool) -> None:
+    run = Run()
+    run.call("x", "change", {"capacity": 10})
+    run.call("x", "reserve", 3, "a")
+    run.call("x", "reservation", "a")
+    created, granted, shown = run.operations
+    if is_hold:
+        granted = msgspec.structs.replace(granted, name="hold", arguments=(3, "a", 60))
+    confirmation = msgspec.structs.replace(shown, name="confirm")
+    if says_confirmed:
+        confirmation.value["confirmed"] = True
+    verdict = check_entity(ENTITY, [created, granted, confirmation], PoolModel()).verdict
+    assert (verdict is Verdict.LINEARIZABLE) == (is_hold == says_confirmed)
