@@ -1,4 +1,4 @@
-"""A rolling deploy of the capacity service, from the two previous releases to the working tree, under load."""
+"""A rolling deploy of the capacity service from the previous release to the working tree, and back, under load."""
 
 import os
 from itertools import permutations
@@ -35,11 +35,13 @@ async def post(nodes, node, call, body, headers=None):
 
 async def keyed_writes(nodes, node, pools):
     """Make each released write under a fixed key, and return the answers. Each pool keeps one unit, as ``kept``."""
-    calls = [("pools", {"pool_id": pool, "capacity": 100}) for pool in pools]
+    calls = [("pools", {"pool_id": pool, "capacity": 100}) for pool in [*pools, "leaving"]]
     calls += [("reserve", {"pool_id": pool, "quantity": 2, "reservation_id": "kept"}) for pool in pools]
     calls += [("release", {"reservation_id": f"{pool}~kept", "quantity": 1}) for pool in pools]
     calls.append(("reserve-all", {"reservations": [{"pool_id": pool, "reservation_id": "all"} for pool in pools]}))
     calls.append(("release-all", {"releases": [{"reservation_id": f"{pool}~all"} for pool in pools]}))
+    calls.append(("reserve", {"pool_id": "leaving", "reservation_id": "moved"}))
+    calls.append(("change", {"reservation_id": "leaving~moved", "pool_id": pools[0], "quantity": 2}))
     return [await post(nodes, node, call, body, {"Idempotency-Key": "k"}) for call, body in calls]
 
 
@@ -51,24 +53,22 @@ async def check_tokens(nodes, pools):
         assert [pool["version"] for pool in shown["pools"]] == [night["version"] for night in stay["reservations"]]
 
 
-async def check_first_batches(nodes, pools):
-    """The first batch of holds of a released node begins with a dry run, which the new owner must not grant."""
+async def check_hints(nodes, pools):
+    """Both releases give a node the same token, so a balancer can follow the hints of either."""
+    tokens = set()
+    owners = set()
     for node in nodes.all:
-        before, _ = await post(nodes, node, "pools", {"pool_id": pools[0]})
-        other, _ = await post(nodes, node, "pools", {"pool_id": pools[1]})
-        each, _ = await post(
-            nodes, node, "reserve-each", {"reservations": [{"pool_id": id, "hold_s": 600} for id in pools]}
-        )
-        holds = [result["body"] for result in each["results"]]
-        assert [hold["remaining"] for hold in holds] == [before["remaining"] - 1, other["remaining"] - 1]
-        for hold in holds:
-            await post(nodes, node, "release", {"reservation_id": hold["reservation_id"]})
+        for pool in pools:
+            async with nodes.session.get(f"{node.url}/rpc/pools/{pool}") as response:
+                tokens.add(response.headers["Served-By"])
+                owners.add(response.headers["Pool-Owner"])
+    assert owners <= tokens
 
 
 @pytest.mark.verifies("P16")
 @pytest.mark.long_cases("sqlite")
 @pytest.mark.parametrize("version", CLUSTER_RELEASES)
-async def test_a_deploy_fails_no_request(tmp_path, url, version):
+async def test_a_deploy_and_its_rollback_fail_no_request(tmp_path, url, version):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, NAMES, journal=url) as nodes:
         for node in nodes.all:
@@ -89,11 +89,15 @@ async def test_a_deploy_fails_no_request(tmp_path, url, version):
             for node in nodes.all:
                 assert await keyed_writes(nodes, node, pools) == first_answers
             await check_tokens(nodes, pools)
-            await check_first_batches(nodes, pools)
+            await check_hints(nodes, pools)
             await shop.create_pools()
             async with shop.busy():
                 await restart(nodes, nodes[1])
                 await until(lambda: shop.did["confirm ok"] and shop.did["arrive ok"], "the shop confirms and moves")
+                assert await keyed_writes(nodes, nodes[1], pools) == first_answers
+                for node in nodes.all:
+                    await restart(nodes, node, released)
+                    await story.progress(100)
 
         assert story.failures == []
         assert shop.failures == []

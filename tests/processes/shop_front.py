@@ -11,7 +11,7 @@ from tests.processes.callers import ATTEMPT_MAX_S
 
 
 class Balancer:
-    """Sends each request once, to any serving node of the working tree."""
+    """Sends each request once, to any serving node."""
 
     def __init__(self, nodes):
         self._nodes = nodes
@@ -25,7 +25,7 @@ class Balancer:
         if key is not None:
             headers["Idempotency-Key"] = key
         options = {"json": body, "headers": headers, "timeout": aiohttp.ClientTimeout(total=ATTEMPT_MAX_S)}
-        nodes = [node for node in self._nodes.serving if node.release is None]
+        nodes = list(self._nodes.serving)
         self._random.shuffle(nodes)
         for node in nodes:
             try:
