@@ -211,7 +211,7 @@ class Block:
         self.record: Record | None = record
         self.outer = outer
         self.on_call: Callable[[Any], None] | None = None
-        """A callback that gets each call before it begins. ``transact`` uses it to find calls that bypass ``tx``."""
+        """A callback that gets each call before it begins. ``transact`` uses it to refuse calls that bypass ``tx``."""
         if outer is not None:
             self.on_call = outer.on_call
 

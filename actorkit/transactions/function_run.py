@@ -114,8 +114,11 @@ class FunctionRun:
         self.added: list[Item] = []
         self.made: list[Call[Any]] = []
         """The commands that the function has created."""
-        self.failure: CallError | None = None
-        """The error of a read, unless it is a rejection. It ends the transaction, even if it is caught."""
+        self.failure: Exception | None = None
+        """The error of a read or of a call without ``tx``. It ends the transaction, even if it is caught.
+
+        A query's rejection is no failure.
+        """
 
     @property
     def reads(self) -> list[Read]:

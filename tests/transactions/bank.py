@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, published, query
+from actorkit.write_tokens import current_block
 
 
 class Moved(Event, name="transactions.Moved"):
@@ -93,3 +94,12 @@ class Wallet(PersistentActor[Account, Moved | Noted], name="transactions.Wallet"
     @published
     def shown(self) -> int:
         return self.state.cents
+
+
+async def meanwhile(call):
+    """Await a call as another caller would. So the function of ``transact`` can cause a conflict at a chosen point."""
+    own = current_block.set(None)
+    try:
+        return await call
+    finally:
+        current_block.reset(own)

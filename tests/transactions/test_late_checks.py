@@ -24,7 +24,7 @@ from actorkit.transactions.reader import Reader
 from actorkit.transactions.verifying import verify_journal
 from tests.simulation.accounts import Account, AccountModel, level_out
 from tests.support.waiting import until
-from tests.transactions.bank import Wallet
+from tests.transactions.bank import Wallet, meanwhile
 from tests.transactions.late_links import FAULTS, Network, SlowJournal
 
 pytestmark = pytest.mark.thorough
@@ -121,9 +121,10 @@ def commits_on_a_lost_write():
         async def charge(tx):
             price = await tx.get(Wallet, "prices").balance()
             if not lost:
-                await prices.deposit(1)
+                await meanwhile(prices.deposit(1))
                 journal.faults.append(Spoil(lambda append: append.stream.endswith("prices"), Refused("injected")))
-                lost.append(prices.withdraw.begin(1))
+                lost.append(asyncio.create_task(meanwhile(prices.withdraw(1))))
+                await asyncio.sleep(0)
             tx.add(tx.get(Wallet, "shop").deposit(price))
 
         await system.transact(charge)

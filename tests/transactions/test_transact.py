@@ -37,7 +37,7 @@ from actorkit.transactions.verifying import verify_journal
 from actorkit.write_tokens import _decode
 from tests.support.tiers import slow
 from tests.support.waiting import until
-from tests.transactions.bank import NotYet, TooLittle, Wallet
+from tests.transactions.bank import NotYet, TooLittle, Wallet, meanwhile
 from tests.transactions.consumer import stored
 
 TICKS = count()
@@ -170,7 +170,7 @@ async def test_the_function_runs_again_only_if_a_reply_has_changed(system):
 
     async def charge(tx):
         seen.append(await tx.get(PriceList, "a").price("tea"))
-        await changes.pop(0)
+        await meanwhile(changes.pop(0))
         assert await tx.get(PriceList, "a").price("tea") == seen[-1]
         tx.add(tx.get(Wallet, "shop").deposit(seen[-1]))
 
@@ -200,7 +200,7 @@ async def test_a_rejection_that_the_function_has_caught_is_checked_too(system):
         try:
             cents = await tx.get(PriceList, "a").price("tea")
         except NoPrice as missing:
-            await system.get(PriceList, "a").set(missing.details["item"], 3)
+            await meanwhile(system.get(PriceList, "a").set(missing.details["item"], 3))
             cents = 99
         tx.add(tx.get(Wallet, "shop").deposit(cents))
 
@@ -218,7 +218,7 @@ async def test_nothing_that_comes_from_a_torn_read_reaches_the_caller(system, ha
     async def total(tx: Transaction) -> int:
         cents = await tx.get(Wallet, "a").balance()
         if transfers:
-            await transfers.pop()
+            await meanwhile(transfers.pop())
         cents += await tx.get(Wallet, "b").balance()
         if cents == 5 or harm == "returns":
             return cents
@@ -243,7 +243,7 @@ async def test_a_view_that_fails_after_a_torn_read_does_not_reach_the_caller(sys
     async def total(tx):
         cents = await tx.get(Wallet, "b").balance()
         if transfers:
-            await transfers.pop()
+            await meanwhile(transfers.pop())
         cents += await tx.get(Wallet, "a").balance()
         tx.add(tx.get(Average, "x").set(cents))
         return cents
@@ -267,7 +267,7 @@ async def test_each_run_gets_the_arguments_as_they_were_passed(system, key):
     async def pay_all(tx: Transaction, payees: list[str], bill: Bill) -> None:
         bill.cents += await tx.get(Wallet, "rate").balance()
         if changes:
-            await changes.pop()
+            await meanwhile(changes.pop())
         while payees:
             tx.add(tx.get(Wallet, payees.pop()).deposit(bill.cents))
         bill.cents = 0
@@ -297,10 +297,10 @@ async def test_the_order_of_a_set_stays_until_its_state_changes(system):
     async def count_seats(tx):
         runs.append(await tx.get(Hall, "a").taken())
         with pytest.raises(NotYet):
-            await hall.take(7)
+            await meanwhile(hall.take(7))
         with pytest.raises(TooLittle):
-            await atomically(hall.take(1), system.get(Wallet, "poor").withdraw(1))
-        assert await hall.do_nothing() == 3
+            await meanwhile(atomically(hall.take(1), system.get(Wallet, "poor").withdraw(1)))
+        assert await meanwhile(hall.do_nothing()) == 3
         tx.add(tx.get(Wallet, "a").deposit(len(runs[-1])))
 
     for _ in range(3):
@@ -376,7 +376,7 @@ def test_the_deadline_ends_endless_conflicts_and_a_function_that_hangs():
 
         async def unlucky(tx):
             await tx.get(Wallet, "a").balance()
-            await system.get(Wallet, "a").deposit(1)
+            await meanwhile(system.get(Wallet, "a").deposit(1))
             tx.add(tx.get(Wallet, "b").deposit(1))
 
         async def hangs(tx):

@@ -1,4 +1,4 @@
-"""``transact`` reports calls that bypass it, keys that cannot tell work apart, and the cause of its starvation."""
+"""``transact`` refuses calls that bypass it, and reports ambiguous keys and the cause of its starvation."""
 
 import asyncio
 import linecache
@@ -64,39 +64,57 @@ OUTSIDE = {
 
 
 @pytest.mark.parametrize("kind", OUTSIDE)
-async def test_an_outside_call_is_logged_once_with_its_line(actor_system, logs, kind):
+async def test_an_outside_call_is_refused_and_nothing_commits(actor_system, kind):
     system = await actor_system(Wallet, Teller)
 
     async def function(tx):
-        await OUTSIDE[kind](system)
-        await asyncio.sleep(1)
+        await fee(tx)
+        with suppress(TypeError):
+            await OUTSIDE[kind](system)
 
-    await system.transact(function)
-    await system.transact(function)
-    assert warned(logs, "outside_call") == ["await OUTSIDE[kind](system)"]
+    with pytest.raises(TypeError, match="without tx"):
+        await system.transact(function)
+    await asyncio.sleep(1)
+    assert await system.get(Wallet, "a").balance() == 0
+    assert await system.get(Wallet, "bank").balance() == 0
 
 
-async def test_outside_calls_are_found_in_tasks_blocks_and_nested_functions(actor_system, logs):
+async def test_outside_calls_are_refused_in_tasks_blocks_and_nested_functions(actor_system):
     system = await actor_system(Wallet)
     wallet = system.get(Wallet, "a")
 
-    async def function(tx):
-        await asyncio.gather(wallet.balance(), wallet.balance())
+    async def in_tasks(tx):
+        await asyncio.gather(wallet.balance(), wallet.deposit(1), return_exceptions=True)
+
+    async def in_a_block(tx):
         with writes():
             await wallet.deposit.begin(1)
+
+    async def nested(tx):
         await system.transact(peek)
 
-    with writes() as written:
-        await system.transact(partial(function))
-    assert written.token != writes().token
-    assert warned(logs, "outside_call") == [
-        "async def function(tx):",
-        "await wallet.deposit.begin(1)",
-        'return await tx.get(Wallet, "bank").balance()',
-    ]
+    for function in in_tasks, in_a_block, nested:
+        with pytest.raises(TypeError, match="without tx"):
+            await system.transact(function)
+    assert await wallet.balance() == 0
 
 
-async def test_calls_through_tx_beside_it_and_after_it_are_not_logged(actor_system, logs):
+async def test_a_task_cannot_keep_a_command_of_a_rejected_transaction(actor_system):
+    system = await actor_system(Wallet)
+    tasks = []
+
+    async def pay(tx):
+        tasks.append(asyncio.create_task(system.get(Wallet, "shop").deposit(5)))
+        tx.add(tx.get(Wallet, "buyer").withdraw(5))
+
+    with pytest.raises((TooLittle, TypeError)):
+        await system.transact(pay)
+    with pytest.raises(TypeError, match="without tx"):
+        await tasks[0]
+    assert await system.get(Wallet, "shop").balance() == 0
+
+
+async def test_calls_through_tx_beside_it_and_after_it_are_allowed(actor_system):
     system = await actor_system(Wallet)
     wallet = system.get(Wallet, "a")
     tasks = []
@@ -117,7 +135,6 @@ async def test_calls_through_tx_beside_it_and_after_it_are_not_logged(actor_syst
     await system.transact(function)
     await asyncio.gather(*tasks)
     assert await wallet.balance() == 3
-    assert warned(logs, "outside_call") == []
 
 
 class Charge:
