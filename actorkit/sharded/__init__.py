@@ -6,7 +6,6 @@ An instance lives on the owner of its id's shard. Its calls travel like those of
 - ``actor``: ``ShardedActor``, the base class. ``activation`` has what belongs to one instance, such as its timers.
 - ``declaration``: the checked form of a class. ``registry`` finds the classes by name.
 - ``stored_state``: an instance's loads and saves. ``keeper`` is the entity that stores them.
-- ``undo_marks``: the earlier states to which a failed handler and the last save return.
 - ``unsaved_reminders``: the reminders that an instance has set or cancelled since its last save.
 - ``reminders``: the stored form of a reminder, and the turn that runs it.
 - ``host``: the table of a node's actors, which takes their calls from the region.

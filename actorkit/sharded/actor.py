@@ -274,13 +274,15 @@ class _Stored(ShardedActor, Generic[S]):
 
     @_UnlessInherited
     def remind(self, name: str, call: object, *, after: timedelta | None = None, at: datetime | None = None) -> None:
-        """Schedules one of this actor's commands, with the arguments of `PersistentActor.remind`."""
+        """Schedules one of this actor's commands, with the arguments of `PersistentActor.remind`.
+
+        In `started`, `after=` keeps the time of a pending reminder of this name.
+        """
         activation = self.__activation__
         assert activation.stored is not None
         at_us = due_time_us(name, after, at, activation.home.services.clock.wall_us())
-        activation.stored.change_reminder(Reminder(name, at_us, stored_call(call, activation.home.pid, at_us)))
-        if after is not None and activation.stored.exists:
-            activation.stored.reminders.warn_if_put_off(name, after.total_seconds())
+        change = Reminder(name, at_us, stored_call(call, activation.home.pid, at_us))
+        activation.stored.change_reminder(change, is_relative=after is not None)
 
     @_UnlessInherited
     def forget(self, name: str) -> None:

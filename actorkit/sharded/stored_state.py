@@ -1,9 +1,9 @@
 """The stored state of one instance: its load, its saves and its unsaved changes. ``keeper`` has the other end.
 
-Between saves a state may hold anything, so only a save can tell that a wrong value is a mistake. The last save has no
-caller to tell. It stores a state that is merely too large, and otherwise the latest state that had no wrong value.
+A turn that leaves a state which cannot be saved fails, and is undone. So the last save, which has no caller to tell,
+loses nothing that a call was told. Only a background task or ``stopped`` can spoil the state without failing a call.
 
-``undo_marks`` keeps those earlier states. ``unsaved_reminders`` keeps the reminders that the next save writes.
+A *mark* is a savable encoded state, with the position of ``unsaved_reminders`` at that time. An undo returns to one.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
-from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
+from actorkit.errors import CallError, JournalError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
 from actorkit.journal.protocols import NewEvent, Reminder
+from actorkit.journal.reading.browsing import browser_of
+from actorkit.journal.records import PendingRow
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
@@ -23,15 +25,19 @@ from actorkit.persistence.newer_fields import NewerFields
 from actorkit.persistence.state_records import STATE_MAX_BYTES, StateType
 from actorkit.sharded.keeper import Ticket
 from actorkit.sharded.turn import TurnKind, current_turn, watch_unsent
-from actorkit.sharded.undo_marks import LAST_SAVE_MAX_BYTES, Mark, UndoMarks
 from actorkit.sharded.unsaved_reminders import UnsavedReminders
 from actorkit.sharding.shard import Shard
 
 _log = get_logger("actorkit.sharded")
 _RETRY_S: Final = 0.25
+_PENDING_MAX: Final = 100_000
 _SAVE_TIMER: Final = "actorkit.save"
 _UNKNOWN: Final = b""
 """Stands for a state that cannot be encoded, or for a stored state that is in doubt."""
+_LAST_SAVE_MAX_BYTES: Final = 2 * STATE_MAX_BYTES
+"""The last save has no caller to tell that a task has made the state too large, so it has a higher limit."""
+
+_Mark: TypeAlias = tuple[bytes, int]
 
 
 class Instance(Protocol):
@@ -62,7 +68,7 @@ class StoredState:
     """Loads and saves the attribute ``state`` of one instance."""
 
     __slots__ = (
-        *("_instance", "_type", "_max_bytes", "_marks", "reminders"),
+        *("_instance", "_type", "_max_bytes", "reminders", "_savable", "_before_turn", "_seen"),
         *("_keeper", "_shard", "_tenure", "_ticket", "_lock", "_is_closed", "_is_undone"),
         *("exists", "_saved", "_newer_fields", "_is_new", "_has_commands"),
         *("_deletions", "_has_just_deleted", "_must_remove"),
@@ -72,8 +78,15 @@ class StoredState:
         self._instance = instance
         self._type: StateType = keeper.entity_type
         self._max_bytes = STATE_MAX_BYTES
-        self._marks = UndoMarks(instance.home, self._type.state_encoding, TurnKind.STARTED.value)
         self.reminders = UnsavedReminders(instance.home)
+
+        # Undoing.
+        self._savable: _Mark = _UNKNOWN, 0
+        """The latest mark."""
+        self._before_turn = self._savable
+        """The mark to which a failed handler returns."""
+        self._seen = _UNKNOWN
+        """The encoded state as the running turn has found it. A task may have left a wrong value in it."""
 
         # The right to write.
         self._keeper = keeper
@@ -117,7 +130,8 @@ class StoredState:
             state = declared.new_state()
             self._is_new = True
         self._saved = declared.state_encoding.encode(state)
-        self._marks.add_savable(self._saved, self.reminders.position)
+        self._seen = self._saved
+        self._keep(self._saved)
         if len(payload) > STATE_MAX_BYTES:
             self._max_bytes = max(len(self._saved), STATE_MAX_BYTES)
         return state
@@ -130,11 +144,13 @@ class StoredState:
 
     async def save_at_last(self) -> None:
         """Save until it succeeds, or cannot succeed. The cell limits the time."""
-        self._max_bytes = LAST_SAVE_MAX_BYTES
+        self._max_bytes = _LAST_SAVE_MAX_BYTES
         try:
             self._checked(self._encoded())
         except Exception as error:  # noqa: BLE001 - the checks of the user's classes may raise anything
-            self._fall_back(error)
+            if self._encoded() != self._savable[0]:
+                _log.error("sharded.changes_lost", actor=str(self._instance.home.pid), why=str(error))
+            self._return_to(self._savable)
         while True:
             try:
                 return await self.save()
@@ -146,7 +162,6 @@ class StoredState:
     def close(self) -> None:
         """Refuse all further writes, such as those of a task that the instance has left behind."""
         self._is_closed = True
-        self._marks.drop_unchecked()
 
     # -------------------------------------------------------------------------------------------------------- changes
 
@@ -158,26 +173,50 @@ class StoredState:
     def _is_change(self, encoded: bytes) -> bool:
         return self._saved == _UNKNOWN or encoded != self._saved or (self._is_new and self._has_commands)
 
-    def mark(self, turn_name: str) -> None:
+    def mark(self) -> None:
         """Note the state to which ``undo`` returns, before a handler. A write moves the mark when it is asked for."""
         encoded = self._encoded()
-        position = self.reminders.position
-        marks = self._marks
-        if marks.latest != (encoded, position):
-            if len(encoded) > self._max_bytes:
-                marks.warn_unsavable(self._too_large(encoded), marks.turn_name)
-            marks.add(encoded, position)
-        marks.turn_name = turn_name
+        self._seen = encoded
+        if encoded == self._savable[0] or self._fault(encoded) is None:
+            self._savable = encoded, self.reminders.position
+        self._before_turn = self._savable
         self._has_just_deleted = False
 
-    def growth_error(self) -> ValueTooLarge | None:
-        """Return the error for a turn that has enlarged a state which was already stored beyond the limit."""
-        if self._max_bytes > STATE_MAX_BYTES:
-            encoded = self._encoded()
-            before, _ = self._marks.latest
-            if len(encoded) > max(self._max_bytes, len(before)):
-                return self._too_large(encoded)
+    def check_turn(self) -> Exception | None:
+        """Undo a turn that has left a state which cannot be saved, and return the reason."""
+        encoded = self._encoded()
+        if encoded == self._savable[0]:
+            fault = None
+        elif encoded == self._seen != _UNKNOWN:
+            return None  # This turn has changed nothing, and the task may still repair its value.
+        else:
+            fault = self._fault(encoded)
+        if fault is None:
+            self._savable = encoded, self.reminders.position
+        else:
+            self._return_to(self._before_turn)
+        return fault
+
+    def _fault(self, encoded: bytes) -> Exception | None:
+        """Return why the state cannot be saved. The checks of the user's classes may raise anything."""
+        encoding = self._type.state_encoding
+        if encoding.is_judged_by_equality and len(encoded) <= self._max_bytes:
+            # For a state with collections, this takes half the time of the full check.
+            try:
+                if encoding.decode(encoded) == self._instance.actor.state:
+                    return None
+            except Exception:  # noqa: BLE001, S110 - the full check names the value
+                pass
+        try:
+            self._checked(encoded)
+        except Exception as error:  # noqa: BLE001
+            return error
         return None
+
+    def _keep(self, encoded: bytes) -> None:
+        """Take a mark behind which no undo may go."""
+        self._savable = encoded, self.reminders.position
+        self._before_turn = self._savable
 
     def command_succeeded(self) -> None:
         if not self._has_just_deleted:
@@ -185,35 +224,31 @@ class StoredState:
 
     def undo(self) -> None:
         self._is_undone = True
-        # A state that was already wrong at the mark stays, because `stopped` may repair it.
-        with suppress(Exception):
-            self._return_to(self._marks.latest)
+        self._return_to(self._before_turn)
 
-    def _fall_back(self, error: Exception) -> None:
-        self._marks.check()
-        self._marks.warn_unsavable(error, self._marks.turn_name)
-        _log.error("sharded.changes_lost", actor=str(self._instance.home.pid), why=str(error))
-        self._return_to(self._marks.savable)
-
-    def _return_to(self, mark: Mark) -> None:
+    def _return_to(self, mark: _Mark) -> None:
         encoded, position = mark
-        self._instance.actor.state = self._type.state_encoding.decode(encoded)
+        # The checks of the user's classes may raise anything, even for a state that they have accepted before.
+        with suppress(Exception):
+            self._instance.actor.state = self._type.state_encoding.decode(encoded)
+        self._savable = mark
         self.reminders.undo_after(position)
 
     def _encoded(self) -> bytes:
-        if type(getattr(self._instance.actor, "state", None)) is not self._type.state:
+        state = getattr(self._instance.actor, "state", None)
+        if type(state) is not self._type.state:
             return _UNKNOWN
         try:
-            return self._type.state_encoding.encode(self._instance.actor.state)
+            return self._type.state_encoding.encode(state)
         except Exception:  # noqa: BLE001 - the state may hold anything, and a save reports that
             return _UNKNOWN
 
     # ------------------------------------------------------------------------------------------------------ reminders
 
-    def change_reminder(self, change: Reminder) -> None:
+    def change_reminder(self, change: Reminder, *, is_relative: bool = False) -> None:
         """Set or cancel a reminder with the next save. If the running turn makes none, a timer does."""
         self._check_writer()
-        self.reminders.add(change, self._save_soon)
+        self.reminders.add(change, self._save_soon, is_relative=is_relative)
 
     def _save_soon(self) -> None:
         self._instance.timers.once(_SAVE_TIMER, 0, self._save_unasked)
@@ -294,7 +329,7 @@ class StoredState:
         position = self.reminders.position
         deletions = self._deletions
         # Another task's handler may fail before the write has ended. Its undo must keep what this save acknowledges.
-        self._marks.add_savable(encoded, position)
+        self._keep(encoded)
         async with self._lock:
             if self._must_remove:
                 await self._settle()
@@ -303,11 +338,21 @@ class StoredState:
             if deletions != self._deletions:
                 # This state has been deleted while the save waited.
                 return
+            if self.reminders.from_start and self.exists:
+                self.reminders.keep_times(await self._pending_reminders())
             reminders = self.reminders.up_to(position)
             if not only_changes or self._have_effect(reminders) or self._is_change(encoded):
                 await self._write_state(self._type.as_stored(checked, payload, self._newer_fields), reminders)
                 self._saved = encoded
             self.reminders.note_saved(position)
+
+    async def _pending_reminders(self) -> list[PendingRow]:
+        home = self._instance.home
+        stream = f"{self._type.name}/{home.pid.id}"
+        try:
+            return await browser_of(home.services.store).outgoing(stream, limit=_PENDING_MAX)
+        except JournalError as error:
+            raise Unavailable(stream, f"its reminders cannot be read: {error}") from error
 
     def _have_effect(self, reminders: list[Any]) -> bool:
         """Return whether changes to reminders need a write. A cancellation alone must not make an id exist."""
@@ -341,7 +386,7 @@ class StoredState:
         self._instance.actor.state = self._type.new_state()
         self._newer_fields = None
         self._saved = self._encoded()
-        self._marks.add_savable(self._saved, self.reminders.position)
+        self._keep(self._saved)
         self.reminders.clear()
         self._deletions += 1
         self.exists = False

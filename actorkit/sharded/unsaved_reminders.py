@@ -10,13 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from actorkit.errors import ValueTooLarge
 from actorkit.journal.protocols import Reminder
-from actorkit.logs import get_logger
+from actorkit.journal.records import PendingRow
 from actorkit.persistence.messages import RING_NAME
+from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
 from actorkit.sharded.turn import TurnKind
 
-_log = get_logger("actorkit.sharded")
 _REMINDERS_MAX_BYTES: Final = 400_000
 """A state and its unsaved reminders must fit into the arguments of one call."""
 
@@ -24,7 +26,7 @@ _REMINDERS_MAX_BYTES: Final = 400_000
 class UnsavedReminders:
     """One instance's changes to its reminders. A change without a call is a cancellation."""
 
-    __slots__ = ("_home", "_saved_position", "changes", "deferred", "position", "ringing")
+    __slots__ = ("_home", "_saved_position", "changes", "deferred", "from_start", "position", "ringing")
 
     def __init__(self, home: Any) -> None:
         self._home = home
@@ -38,8 +40,10 @@ class UnsavedReminders:
         """The name of the reminder that is being delivered, until the actor replaces or cancels it."""
         self.deferred: dict[str, Reminder] = {}
         """The reminders that ``started`` has set again while their deliveries waited. Each delivery sets its own."""
+        self.from_start: set[int] = set()
+        """The changes in which ``started`` has set a reminder with ``after=``. They put off no pending reminder."""
 
-    def add(self, change: Reminder, schedule_save: Callable[[], None]) -> None:
+    def add(self, change: Reminder, schedule_save: Callable[[], None], *, is_relative: bool) -> None:
         """Append a change. Before the first unsaved one, call ``schedule_save``, which may refuse it by raising."""
         # Encoding refuses a name that would fail every later save. A time and the framing take at most 20 bytes.
         end = self.position + len(change.name.encode()) + len(change.call) + 20
@@ -54,10 +58,34 @@ class UnsavedReminders:
         self.deferred.pop(change.name, None)
         if not self.changes:
             schedule_save()
+        if is_relative and self._is_starting() and not self._has_own_time(change.name):
+            self.from_start.add(end)
         self.position = end
         self.changes[end] = change
         if change.name == self.ringing:
             self.ringing = None
+
+    def _has_own_time(self, name: str) -> bool:
+        """Return whether ``started`` has cancelled this reminder, or has given it a time with ``at=``."""
+        return any(each.name == name and end not in self.from_start for end, each in self.changes.items())
+
+    def keep_times(self, pending: list[PendingRow]) -> None:
+        """Give the changes of ``from_start`` the times of the stored reminders that they would replace."""
+        rows = {row.name: row for row in pending if not row.is_message}
+        now_us = self._home.services.clock.wall_us()
+        for end in sorted(self.from_start & self.changes.keys()):
+            change = self.changes[end]
+            row = rows.get(change.name)
+            if row is None:
+                continue
+            if row.tries or row.due_us <= now_us:
+                # Its delivery is on its way, or waits for a retry. That delivery sets the next reminder.
+                del self.changes[end]
+                self.deferred[change.name] = change
+            else:
+                call = replace(decode_stored_reminder(change.call), time_us=row.due_us)
+                self.changes[end] = Reminder(change.name, row.due_us, encode_stored_call(call))
+        self.from_start.clear()
 
     def up_to(self, position: int) -> list[tuple[Any, ...]]:
         """Return the changes up to a position, in the form that the keeper takes."""
@@ -66,6 +94,7 @@ class UnsavedReminders:
     def note_saved(self, position: int) -> None:
         """Drop the changes up to a position, because a save has dealt with them."""
         self._saved_position = position
+        self.from_start = {end for end in self.from_start if end > position}
         self.changes = {end: each for end, each in self.changes.items() if end > position}
 
     def undo_after(self, position: int) -> None:
@@ -81,19 +110,10 @@ class UnsavedReminders:
     def _displaces_delivery(self, change: Reminder) -> bool:
         """A reminder that each start puts off would wake its actor again and again, and never run."""
         home = self._home
-        if home.turn is None or home.turn.kind is not TurnKind.STARTED or change.at_us <= home.services.clock.wall_us():
+        if not self._is_starting() or change.at_us <= home.services.clock.wall_us():
             return False
         return any(call.handler.name == RING_NAME and call.args[0] == change.name for call in home.waiting_calls())
 
-    def warn_if_put_off(self, name: str, delay_s: float) -> None:
-        """Warn once if ``started`` sets a reminder for a time by which the actor may have started again."""
-        home = self._home
-        if home.turn is None or home.turn.kind is not TurnKind.STARTED:
-            return
-        if delay_s > home.type.idle_s and home.pid.type not in home.shared.warned_of_reminders:
-            home.shared.warned_of_reminders.add(home.pid.type)
-            hint = (
-                "Each start replaces this reminder, so it never runs while calls keep starting the actor. Keep its "
-                "time in the state, and pass that as at=. To put it off on purpose, pass at= with a new time."
-            )
-            _log.warning("sharded.reminder_put_off", actor=str(home.pid), reminder=name, hint=hint)
+    def _is_starting(self) -> bool:
+        turn = self._home.turn
+        return turn is not None and turn.kind is TurnKind.STARTED

@@ -2,11 +2,11 @@
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from operator import methodcaller
 from random import Random
 
 import pytest
-from structlog.testing import capture_logs
 
 import actorkit
 from actorkit import ActorSystem, CallError, Rejected, ShardedActor, State, StateActor, SystemSettings, command, query
@@ -327,20 +327,33 @@ async def test_under_faults_each_saved_reminder_runs_and_no_cancelled_one(simula
     await setters
 
 
-def put_off(logs):
-    return [each["reminder"] for each in logs if each["event"] == "sharded.reminder_put_off"]
-
-
-@pytest.mark.parametrize(("delay_s", "warned", "items"), [(3 * IDLE_S, ["a"], []), (IDLE_S / 2, [], [1, 1, 1])])
-async def test_a_reminder_that_each_start_puts_off_is_reported_once(system, delay_s, warned, items):
-    hooks["started"] = lambda actor: actor.remind("a", actor.add(1), after=timedelta(seconds=delay_s))
+async def test_a_start_keeps_the_time_of_a_pending_reminder_and_replaces_its_call(system):
+    starts = count(1)
+    hooks["started"] = lambda actor: actor.remind("a", actor.add(next(starts)), after=timedelta(seconds=5.5 * IDLE_S))
     room = system.get(Room, "r")
-    with capture_logs() as logs:
-        await room.read()
-        for _ in range(3):
-            found = await items_after(2 * IDLE_S, room)
-    assert found == items
-    assert put_off(logs) == warned
+    await room.read()
+    assert await items_after(2 * IDLE_S, room) == []
+    assert await items_after(2 * IDLE_S, room) == []
+    # The third start has set the call. The reminder's own start sets the next one.
+    assert await items_after(2 * IDLE_S, room) == [3]
+    assert await items_after(6 * IDLE_S, room) == [3, 4]
+
+
+@pytest.mark.parametrize("way", ["at", "forget"])
+async def test_a_start_can_put_a_reminder_off_on_purpose(system, way):
+    def started(actor):
+        delay = timedelta(seconds=3 * IDLE_S)
+        if way == "at":
+            actor.remind("a", actor.add(1), at=datetime.fromtimestamp(actor.clock.wall_us() / 1e6, UTC) + delay)
+        else:
+            actor.forget("a")
+            actor.remind("a", actor.add(1), after=delay)
+
+    hooks["started"] = started
+    room = system.get(Room, "r")
+    await room.read()
+    for _ in range(3):
+        assert await items_after(2 * IDLE_S, room) == []
 
 
 async def test_a_reminder_with_a_fixed_time_fires_although_calls_keep_starting_the_actor(system):
@@ -352,11 +365,9 @@ async def test_a_reminder_with_a_fixed_time_fires_although_calls_keep_starting_t
 
     hooks["started"] = started
     room = system.get(Room, "r")
-    with capture_logs() as logs:
-        await room.read()
-        assert await items_after(2 * IDLE_S, room) == []
-        assert await items_after(2 * IDLE_S, room) == [1]
-    assert put_off(logs) == []
+    await room.read()
+    assert await items_after(2 * IDLE_S, room) == []
+    assert await items_after(2 * IDLE_S, room) == [1]
 
 
 class Hold(State):

@@ -1,12 +1,14 @@
 """What a save stores if the state is wrong, too large, unchanged or deleted."""
 
 import asyncio
+from dataclasses import replace
 from itertools import repeat
 
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.errors import ActorFailed, Unavailable
+from actorkit.actor.supervision import Directive
+from actorkit.errors import ActorFailed, Rejected, Unavailable
 from tests.sharded.actors import IDLE_S, hooks
 from tests.sharded.rooms import Room, after_a_restart, stored_ids
 
@@ -15,42 +17,74 @@ def set_title(value):
     return lambda actor: setattr(actor.state, "title", value)
 
 
-@pytest.mark.parametrize("has_timer", [False, True])
-@pytest.mark.parametrize("spoil", [set_title(None), set_title(object()), lambda actor: setattr(actor, "state", {})])
-async def test_a_wrong_value_names_its_handler_and_costs_no_earlier_call(system, spoil, has_timer):
-    hooks["spoil"] = spoil
-    if has_timer:
-        hooks["started"] = lambda actor: actor.timers.every("save", 1, actor.save)
+def spoil_and_reject(actor):
+    actor.state.title = None
+    raise Rejected("no")
+
+
+SPOILS = {
+    "none": set_title(None),
+    "object": set_title(object()),
+    "large": set_title(280_000 * "x"),
+    "no state": lambda actor: setattr(actor, "state", {}),
+    "tuple": lambda actor: setattr(actor.state, "items", (7,)),
+    "rejected": spoil_and_reject,
+}
+
+
+@pytest.mark.parametrize("directive", [Directive.RESTART, Directive.RESUME])
+@pytest.mark.parametrize("spoil", SPOILS)
+async def test_a_call_that_leaves_an_unsavable_state_fails_and_costs_no_other(system, monkeypatch, spoil, directive):
+    monkeypatch.setattr(Room, "supervision", replace(Room.supervision, decider=lambda error: directive))
+    hooks["spoil"] = SPOILS[spoil]
     room = system.get(Room, "r")
     await room.add_unsaved(1)
-    with capture_logs() as logs:
+    with pytest.raises(ActorFailed, match="state"):
         await room.do("spoil")
-        assert (await after_a_restart(room)).items == [1]
-    assert [line["after"] for line in logs if line["event"] == "sharded.state_unsavable"] == ["do"]
-    assert "sharded.changes_lost" in [line["event"] for line in logs]
-
-
-@pytest.mark.parametrize("value", [None, 600_000 * "x"], ids=["wrong", "large"])
-@pytest.mark.parametrize("fails", [False, True])
-async def test_a_state_may_be_unsavable_between_saves(system, value, fails):
-    hooks.update(spoil=set_title(value), stopped=set_title("repaired"), fail=lambda _: 1 / 0)
-    room = system.get(Room, "r")
-    await room.do("spoil")
-    await room.add_unsaved(1)
-    if fails:
-        with pytest.raises(ActorFailed):
-            await room.do("fail")
+    await room.add_unsaved(2)
     state = await after_a_restart(room)
-    assert state.items == [1]
-    assert state.title == "repaired"
+    assert state.items == [1, 2]
+    assert state.title == ""
 
 
-async def test_a_state_that_has_outgrown_the_limit_is_kept_and_grows_no_further(system):
-    hooks.update(grow=set_title(280_000 * "x"), shrink=set_title(270_000 * "x"))
+async def test_a_timer_that_leaves_an_unsavable_state_costs_no_call(system):
+    hooks["plan"] = lambda actor: actor.timers.once("spoil", 1, lambda: set_title(None)(actor))
     room = system.get(Room, "r")
-    await room.do("grow")
+    await room.add_unsaved(1)
+    await room.do("plan")
+    await asyncio.sleep(2)
+    await room.add_unsaved(2)
+    assert (await after_a_restart(room)).items == [1, 2]
+
+
+async def test_a_start_that_leaves_an_unsavable_state_fails(system):
+    hooks["started"] = set_title(None)
+    with pytest.raises(Unavailable, match="title"):
+        await system.get(Room, "r").add_unsaved(1)
+
+
+@pytest.mark.parametrize("is_called", [False, True])
+async def test_a_task_that_spoils_the_state_costs_no_acknowledged_call(system, is_called):
+    actors = []
+    hooks["started"] = actors.append
+    room = system.get(Room, "r")
+    await room.add_unsaved(1)
+    actors[0].state.title = None
+    if is_called:
+        await room.do("nothing")
+        with pytest.raises(ActorFailed, match="title"):
+            await room.add_unsaved(2)
+    with capture_logs() as logs:
+        assert (await after_a_restart(room)).items == [1]
+    assert ("sharded.changes_lost" in [line["event"] for line in logs]) != is_called
+
+
+async def test_a_state_that_is_stored_beyond_the_limit_loads_and_grows_no_further(system):
+    hooks.update(stopped=set_title(280_000 * "x"), shrink=set_title(270_000 * "x"))
+    room = system.get(Room, "r")
     await room.add_unsaved(1)
     assert len((await after_a_restart(room)).title) == 280_000
+    del hooks["stopped"]
     with pytest.raises(ActorFailed, match="256,000"):
         await room.add_unsaved(2)
     await room.do("shrink")
@@ -98,20 +132,6 @@ async def test_a_tasks_save_does_not_bring_a_deleted_id_back(system):
     await system.get(Room, "r").delete()
     await actors[0].save()
     assert await stored_ids(system) == []
-
-
-async def test_the_unchecked_states_of_a_node_are_bounded(system, monkeypatch):
-    monkeypatch.setattr("actorkit.sharded.undo_marks._NODE_UNCHECKED_MAX_BYTES", 10_000)
-    hooks.update(spoil=set_title(None), grow=set_title(10_000 * "x"))
-    room = system.get(Room, "r")
-    await room.add_unsaved(1)
-    await room.do("spoil")
-    await room.add_unsaved(2)
-    await system.get(Room, "other").do("grow")
-    with capture_logs() as logs:
-        await system.get(Room, "other").read()
-    assert [line["after"] for line in logs] == ["do"]
-    assert (await after_a_restart(room)).items == [1]
 
 
 async def test_a_save_that_waits_behind_a_deletion_does_not_undo_it(system):
