@@ -29,10 +29,10 @@ async def reminders_of(store):
     return sorted((due.stream.partition("/")[2], due.name) for due in page.items)
 
 
-class WithOldNodes(MemoryJournal):
-    has_old_nodes = True
+class RefusesRemoval(MemoryJournal):
+    refuses = True
 
     async def use_feature(self, feature):
-        if self.has_old_nodes:
-            raise ConfigurationError("nodes of an older release are running")
+        if self.refuses and feature in ("deletion", "retention"):
+            raise ConfigurationError("a node's store lacks that feature")
         await super().use_feature(feature)

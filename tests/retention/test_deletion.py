@@ -24,7 +24,7 @@ from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.tools.verifying import verify_table
 from actorkit.testing import given
 from tests.projection.boxes import ask
-from tests.retention.deleting import OFTEN, Search, WithOldNodes, reminders_of
+from tests.retention.deleting import OFTEN, RefusesRemoval, Search, reminders_of
 from tests.retention.kit import Notebook, Noted, Notes, Sizes, faults_of
 from tests.support.waiting import until
 
@@ -203,14 +203,14 @@ async def test_every_node_forgets_the_published_value(simulated_cluster):
     assert [sorted(node.system.view(Notebook.size).items()) for node in cluster.world.nodes] == [["e", "f"]] * 3
 
 
-async def test_deletion_fails_whole_until_the_old_nodes_are_gone(actor_system):
-    system = await actor_system(Notebook, journal=WithOldNodes())
+async def test_deletion_fails_whole_until_the_journal_allows_it(actor_system):
+    system = await actor_system(Notebook, journal=RefusesRemoval())
     notebook = system.get(Notebook, "n")
     await notebook.note("x")
-    with pytest.raises(HandlerFailed, match="older release"):
+    with pytest.raises(HandlerFailed, match="store lacks"):
         await notebook.close.options(idempotency_key="k")()
     assert await notebook.read() == ["x"]
-    system.store.has_old_nodes = False
+    system.store.refuses = False
     await notebook.close.options(idempotency_key="k")()
     assert await notebook.read() == []
 

@@ -11,7 +11,7 @@ from actorkit import Rejected, Run, step, step_key, workflow
 from actorkit.errors import DeclarationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
-from tests.retention.deleting import WithOldNodes
+from tests.retention.deleting import RefusesRemoval
 from tests.retention.kit import Notebook, faults_of, size_of
 
 HOUR, DAY = 3600, 24 * 3600
@@ -148,7 +148,7 @@ async def test_keep_applies_to_runs_that_finished_before_it_was_set(actor_system
     await system.get(order, "o")("old")
     await asyncio.sleep(10 * DAY)
     await system.stop()
-    assert system.store._features == set()
+    assert "retention" not in system.store._features
     monkeypatch.undo()
     system = await actor_system(Notebook, journal=system.store)
     await asyncio.sleep(60)
@@ -310,14 +310,14 @@ async def test_a_run_that_starts_while_its_records_are_removed_runs_once(actor_s
     assert await faults_of(system.store) == []
 
 
-async def test_nothing_is_removed_while_old_nodes_run(actor_system):
-    system = await actor_system(Notebook, journal=WithOldNodes())
+async def test_nothing_is_removed_while_the_journal_refuses_that(actor_system):
+    system = await actor_system(Notebook, journal=RefusesRemoval())
     await system.get(ticker, "t").start(0, 10)
     await asyncio.sleep(5 * DAY)
     events = await system.store.read_stream("retention.ticker/t", after=0, limit=1000)
     assert events[0].sequence == 1
     assert not any(event.type.startswith("actorkit.") for event in events)
-    system.store.has_old_nodes = False
+    system.store.refuses = False
     await asyncio.sleep(2 * HOUR)
     assert await runs_in(system, ticker) == []
 

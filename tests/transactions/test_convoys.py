@@ -189,7 +189,6 @@ async def test_a_lone_caller_and_callers_with_their_own_entities_form_no_convoy(
     wallets = [shop.system.get(Wallet, str(number)) for number in range(64)]
     await asyncio.gather(*(atomically(each.deposit(1), shop.system.get(Wallet, "fees").deposit(1)) for each in wallets))
     assert shop.counters.convoys == 0
-    assert "convoys" not in await shop.journal.features()
 
 
 @pytest.mark.parametrize(("wallets", "least", "most"), [(10, 0.9, 1), (300, 0, 0.02)], ids=["dense", "sparse"])

@@ -8,8 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from actorkit import Rejected, Run, workflow
-from actorkit.remoting.handshake import Since
-from actorkit.workflow.per_node.versions import Versions
+from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back
 
 __all__ = ["no_effects"]
@@ -125,23 +124,23 @@ async def test_a_helper_under_a_passed_deadline_leaves_the_signal_pending(actor_
 
 
 @pytest.mark.pure
-async def test_a_run_that_begins_beside_a_node_of_0_7_0_keeps_the_rules_of_that_node(actor_system, monkeypatch):
+async def test_a_run_that_0_7_0_has_begun_keeps_the_rules_of_that_release(actor_system, monkeypatch):
     with monkeypatch.context() as patches:
-        patches.setattr(Versions, "owners_protocol", lambda _: Since.REPLAY_RULES_4 - 1)
+        patches.setattr(transitions, "RULES", 3)
         run = (await actor_system()).get(batch, "r")
         await run.signal(1, start=run.start())
     assert await run.result() == []
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize(("older", "received"), [(0, [1]), (1, [])])
-async def test_a_fork_from_the_start_has_the_rules_of_a_new_run(actor_system, monkeypatch, older, received):
-    monkeypatch.setattr(Versions, "owners_protocol", lambda _: Since.REPLAY_RULES_4 - older)
+async def test_a_fork_from_the_start_has_the_rules_of_a_new_run(actor_system, monkeypatch):
     run = (await actor_system()).get(batch, "r")
-    await run()
+    with monkeypatch.context() as patches:
+        patches.setattr(transitions, "RULES", 3)
+        await run()
     fork = await run.fork("f")
     await fork.signal(1)
-    assert await fork.result() == received
+    assert await fork.result() == [1]
 
 
 @workflow(name="pending-panel")
