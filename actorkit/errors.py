@@ -224,7 +224,11 @@ Rejected.registry["rejected"] = Rejected
 
 
 class IdempotencyKeyReused(Rejected, code="actorkit.idempotency-key-reused", remembered=False):
-    """The idempotency key was already used for a call with other arguments. Nothing was executed."""
+    """The idempotency key was already used for a call with other arguments. This call did nothing.
+
+    `details["took_effect"]` is true unless the first call was rejected. A retry under a new key would then take effect
+    a second time.
+    """
 
 
 class RunCancelled(Rejected, code="actorkit.run-cancelled"):

@@ -45,6 +45,16 @@ _SEND_AGAIN: Final = "The request was not executed. Send it again later."
 _OWN_MEMBERS: Final = ("type", "title", "status", "detail", "retryable")
 """The members that every problem has."""
 
+_KEY_REUSED: Final[dict[bool | None, str]] = {
+    True: (
+        "A different request with this idempotency key has already taken effect, and this one did nothing. If this is "
+        "a retry, send the first request again unchanged: under a new key it would take effect twice."
+    ),
+    False: "A different request with this idempotency key was rejected, and the key keeps that answer. Use a new key.",
+    None: "A different request has used this idempotency key, and may have taken effect. This one did nothing.",
+}
+"""By whether the first request took effect. A node of 0.9.0 does not say."""
+
 
 class Problem(Exception):
     """An HTTP error response in the problem details format. Handlers may also raise it themselves."""
@@ -97,11 +107,7 @@ class Problem(Exception):
             case Problem():
                 return error
             case IdempotencyKeyReused():
-                return cls(
-                    422,
-                    "idempotency-key-reused",
-                    "This idempotency key was already used for a different request. Use a new key.",
-                )
+                return cls(422, "idempotency-key-reused", _KEY_REUSED[error.details.get("took_effect")])
             case InvalidId() | InvalidValue():
                 return cls(400, "invalid-request", str(error))
             case InvalidCursor():

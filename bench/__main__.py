@@ -27,6 +27,7 @@ SUBJECTS = {
         "ask",
         "durable_commands",
         "keys",
+        "old_keys",
         "messages",
         "reminders",
         "latency",

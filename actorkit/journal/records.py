@@ -423,6 +423,14 @@ AskedKey: TypeAlias = tuple[str, str, int]
 """The arguments of one ``find_key``: stream, key and ``since_us``."""
 
 
+def stored_or_archived_since(time_us: int) -> int:
+    """Return the ``since_us`` that finds every key in the database, and the archived keys from ``time_us`` on.
+
+    It is the negative of that time, so no record is earlier. Only the archive takes its absolute value.
+    """
+    return -max(time_us, 0)
+
+
 UNDECIDED: Final = b""
 """The answer of ``find_keys`` for a key that the caller must look up singly, with ``find_key``."""
 
@@ -432,7 +440,7 @@ OUTCOME_MAX_BYTES: Final = 4096
 
 
 class KeyCursor(NamedTuple):
-    """A place in the idempotency keys that a stream has stored at ``since_us`` or later."""
+    """A place in the idempotency keys that a stream has stored at ``since_us`` or later. That time may be negative."""
 
     stream: str
     since_us: int
@@ -710,7 +718,7 @@ class OldestQuery(NamedTuple):
     mark: bytes
     """The metadata of a plain event does not contain these bytes."""
     keys_since_us: int
-    """Idempotency keys from before this time have expired."""
+    """Idempotency keys from before this time may be removed."""
     max_bytes: int
     """The maximum size of the payload and the outcome of one returned record."""
 

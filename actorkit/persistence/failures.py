@@ -140,11 +140,13 @@ def key_reused(key: str | None, target: str, rejection_code: str) -> Idempotency
     what = f"The idempotency key {key!r} was already used on {target} for another call or other arguments."
     if rejection_code:
         return IdempotencyKeyReused(
-            f"{what} That attempt was rejected with {rejection_code!r} and had no effect, but the key keeps the "
+            f"{what} The first call was rejected with {rejection_code!r} and had no effect, but the key keeps the "
             "rejection. Use a new key. To try again under the same key in future, declare the rejection's class with "
-            "remembered=False."
+            "remembered=False.",
+            took_effect=False,
         )
     return IdempotencyKeyReused(
-        f"{what} Use a new key for each new command or transaction. If this is a retry, its arguments have changed, "
-        "perhaps through a deploy: the first attempt was executed, so do not repeat it under a new key."
+        f"{what} The first call was executed and took effect; this one did nothing. If this is a retry whose arguments "
+        "have changed, do not repeat it under a new key, or it takes effect twice. Only other work needs another key.",
+        took_effect=True,
     )

@@ -15,6 +15,7 @@ import msgspec
 from actorkit.call_context import capture
 from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
+from actorkit.journal.records import stored_or_archived_since
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.handling.key_filter import keys_window_us
 from actorkit.workflow.model.failures import HoldCause, cause_of_hold
@@ -64,7 +65,7 @@ class Target(NamedTuple):
 
     async def is_repeated(self) -> bool:
         store, settings = self.runner.region.services.store, self.runner.region.services.settings
-        since_us = self.runner.services.clock.wall_us() - keys_window_us(settings)
+        since_us = stored_or_archived_since(self.runner.services.clock.wall_us() - keys_window_us(settings))
         return self.key is not None and await store.find_key(str(self.pid), self.key, since_us=since_us) is not None
 
 

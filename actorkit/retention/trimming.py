@@ -19,7 +19,6 @@ from actorkit.journal.records import Oldest, OldestQuery
 from actorkit.journal.removal import Removal, gaps_at, gaps_of
 from actorkit.persistence.extension.stream_starts import DELETED, STATE_RECORD, STREAM_START_NAMES
 from actorkit.persistence.handling.key_filter import keys_window_us
-from actorkit.persistence.handling.keys import RESENT_WINDOW_MIN_US
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.transactions.records import ID_PREFIX
@@ -31,6 +30,8 @@ _PAGE_BYTES: Final = 4 << 20
 """The memory for one read of an entity's outcomes. PostgreSQL may sort all of them for each read, so pages are long."""
 _RECORD_BYTES: Final = 512
 _SMALL_BYTES: Final = 1 << 16
+_RESENT_WINDOW_MIN_US: Final = 60_000_000
+"""Longer than any hold of a transaction. If a resent hop missed its key, its entity would store its part twice."""
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
 _RUNS_CACHED_MAX: Final = 10_000
@@ -71,7 +72,7 @@ class Trimmer:
         self._removing = removing
         self._keys_since_us = now_us - keys_window_us(settings)
         self._keys_overdue_us = self._keys_since_us - keys_window_us(settings) // 10
-        self._resent_since_us = now_us - RESENT_WINDOW_MIN_US
+        self._resent_since_us = now_us - _RESENT_WINDOW_MIN_US
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
         self._runs: dict[str, RunFacts | None] = {}
 
@@ -240,8 +241,9 @@ class Trimmer:
     async def expired_shares(self, stream: str, after: int, expiring: Container[str]) -> AsyncGenerator[list[Recorded]]:
         """Yield the expired records without events that transactions have left after a position, in batches.
 
-        ``expiring`` has the entity types with a retention period. The steps of other workflows never expire. The newest
-        outcome stays: it shows an activation that the archive may hold more idempotency keys.
+        ``expiring`` has the entity types with a retention period. The steps of other workflows never expire. A record
+        with a caller's key stays, like a command's, because a retry needs the replies of every entity. So does the
+        newest outcome: it shows an activation that the archive may hold more idempotency keys.
         """
         limit = _RECORDS_AT_ONCE
         while True:
@@ -249,7 +251,8 @@ class Trimmer:
             free: list[Recorded] = []
             for record in filter(transaction_id, page[:-1]):
                 run = _run_of(record)
-                if (not run or run.partition("/")[0] in expiring) and await self._has_expired(record):
+                has_no_key = record.key == transaction_id(record)
+                if (has_no_key or run.partition("/")[0] in expiring) and await self._has_expired(record):
                     free.append(record)
             for start in range(0, len(free), _RECORDS_AT_ONCE):
                 yield free[start : start + _RECORDS_AT_ONCE]

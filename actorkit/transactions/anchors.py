@@ -92,8 +92,15 @@ class Anchor:
         remedy = "Give each piece of work its own key."
         other = self._advice.keyed.get(claims[0])
         if other is not None:
+            took_effect = record.rejected is None
+            if took_effect:
+                first = "took effect"
+            else:
+                first = "was rejected"
             raise IdempotencyKeyReused(
-                f"The idempotency key {self.key!r} belongs to {other}, not to {self._name}. {remedy}"
+                f"The idempotency key {self.key!r} belongs to {other}, not to {self._name}. The first call {first}; "
+                f"this one did nothing. {remedy}",
+                took_effect=took_effect,
             )
         why = "The call got the stored result of a function with this name in another class or module, and did nothing."
         self._advice.warn_of_key(self._function, why, f"{remedy} If a deploy has only moved the function, all is well.")

@@ -16,7 +16,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast
@@ -53,10 +53,14 @@ def new_key() -> str:
     return os.urandom(18).hex()
 
 
-async def fill(url: str, entities: int, keys: int) -> None:
+async def fill(
+    url: str, entities: int, keys: int, *, age: timedelta = timedelta(0), make_key: Callable[[], str] = new_key
+) -> None:
+    """Stores ``keys`` in all. The newest ones have this ``age``."""
     store = cast("KeptStore", journal_from_url(url))
     await store.open(None)
-    outcome, now_us = encode_outcome(bytes(16), b"\xa0"), time.time_ns() // 1000
+    outcome = encode_outcome(bytes(16), b"\xa0")
+    now_us = time.time_ns() // 1000 - age // timedelta(microseconds=1)
     step_us = KEYS_SPAN // timedelta(microseconds=1) // (keys // entities)
     heads: dict[int, int] = {}
     for number in range(entities):
@@ -68,7 +72,7 @@ async def fill(url: str, entities: int, keys: int) -> None:
             rows = [
                 (shard, position, stream.encode(), 0, b"", 0, b"", at_us, 0, b"\x92\xa0\xa0", key.encode(), outcome)
                 for position in range(head + 1, heads[shard] + 1)
-                for key, at_us in [(new_key(), now_us - step_us * (keys // entities - done - position + head))]
+                for key, at_us in [(make_key(), now_us - step_us * (keys // entities - done - position + head))]
             ]
             await store.add_rows("record", rows)
     await store.close()

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from actorkit.clock import SystemClock
 from tests.capacity_service.service import Client, serving, settings
 
 pytestmark = pytest.mark.thorough
@@ -146,7 +148,8 @@ async def test_beyond_the_limit_new_keys_get_429_and_old_ones_are_not_forgotten(
 
 
 @pytest.mark.verifies("P3")
-async def test_everything_is_remembered_through_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("days", [0, 3])
+async def test_everything_is_remembered_through_a_restart(tmp_path: Path, monkeypatch: Any, days: int) -> None:
     async with serving(settings(tmp_path)) as service:
         await service.pool("p", 5, region="north", labels={"a": "b"})
         granted = await service.reserve("p", 2, key="granted", reservation_id="x")
@@ -154,6 +157,7 @@ async def test_everything_is_remembered_through_a_restart(tmp_path: Path) -> Non
         released = await service.release("p~x", quantity=1, key="released")
         pool = await service.get("/rpc/pools/p")
         seen = await service.post("availability", {})
+    monkeypatch.setattr(SystemClock, "wall_us", lambda self: time.time_ns() // 1_000 + days * 86_400 * 10**6)
     async with serving(settings(tmp_path)) as service:
         assert (await service.post("availability", {})).body["pools"] == seen.body["pools"]
         assert (await service.get("/rpc/pools/p")).raw == pool.raw

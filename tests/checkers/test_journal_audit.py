@@ -195,8 +195,9 @@ def test_messages_alone_may_be_older_than_the_event_before_them() -> None:
     assert audit_journal(contents(*RIGHT, record(5, 0, outcome=None, time_us=0))) == []
 
 
-def test_a_key_may_act_again_after_its_window() -> None:
+def test_a_key_may_act_again_only_after_a_given_window() -> None:
     again = contents(*RIGHT, record(5, 4, key="k", time_us=100))
+    assert audit_journal(contents(*RIGHT, record(5, 4, key="k", time_us=10**15))) != []
     assert audit_journal(again, keys_window_us=95) == []
     assert audit_journal(again, keys_window_us=96) != []
 

@@ -1,6 +1,7 @@
 """Commands and queries, through both adapters."""
 
 import asyncio
+import time
 import uuid
 from unittest.mock import AsyncMock, create_autospec
 from urllib.parse import quote
@@ -9,6 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Client, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.clock import SystemClock
 from actorkit.errors import JournalUnavailable
 from actorkit.http import Allow, ApiSettings
 from actorkit.http.inputs import Arguments
@@ -149,12 +151,18 @@ async def test_a_key_belongs_to_its_user(http):
     bob = ann | {"X-User": "bob"}
     replies = [(await http.post("/cart/1/put", json=APPLE, headers=each)).json() for each in (ann, bob, ann, bob)]
     assert replies == [1, 2, 1, 2]
-    assert problem(await http.post("/cart/1/put", json={"item": "pear"}, headers=ann)) == (
-        422,
-        "idempotency-key-reused",
-    )
+    reused = await http.post("/cart/1/put", json={"item": "pear"}, headers=ann)
+    assert problem(reused) == (422, "idempotency-key-reused")
+    assert "has already taken effect" in reused.text
     for key in ("", "k" * 257):
         assert problem(await http.post("/cart/1/put", json=APPLE, headers={"Idempotency-Key": key}))[0] == 400
+
+
+async def test_a_key_counts_after_its_window(http, monkeypatch):
+    headers = {"Idempotency-Key": "k"}
+    assert (await http.post("/cart/1/put", json=APPLE, headers=headers)).json() == 1
+    monkeypatch.setattr(SystemClock, "wall_us", lambda self: time.time_ns() // 1_000 + 3 * 86_400 * 10**6)
+    assert (await http.post("/cart/1/put", json=APPLE, headers=headers)).json() == 1
 
 
 async def test_anonymous_clients_need_keys_and_run_ids_that_others_do_not_choose(serve):

@@ -221,20 +221,18 @@ async def test_too_many_keys_are_overload_and_never_forgotten_keys(nodes: Nodes)
 
 @pytest.mark.verifies("P3")
 @pytest.mark.parametrize("restart", [False, True])
-async def test_a_key_is_remembered_for_its_window_and_may_be_forgotten_afterwards(nodes: Nodes, restart: bool) -> None:
+async def test_a_key_is_remembered_beyond_its_window(nodes: Nodes, restart: bool) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
     account = system.get(Account, "a")
     assert await key(account, "k")(5) == 5
-    nodes.clock.wall_offset_us += 24 * 3_600_000_000
+    nodes.clock.wall_offset_us += 72 * 3_600_000_000
     if restart:
         await system.stop()
         system = await nodes.start(ScriptedJournal(journal.inner))
         account = system.get(Account, "a")
-    assert await key(account, "k")(5) == 5, "after 24 hours"
-    nodes.clock.wall_offset_us += 3 * 3_600_000_000
-    assert await key(account, "k")(5) == 10, "after more than 26 hours it is a new command"
-    assert await key(account, "k")(5) == 10
+    assert await key(account, "k")(5) == 5
+    assert await account.balance() == 5
 
 
 async def test_keys_and_deadlines_have_a_size_and_queries_have_no_key(nodes: Nodes) -> None:

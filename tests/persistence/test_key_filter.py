@@ -84,16 +84,17 @@ def test_a_filter_agrees_with_a_set(steps, keys_max):
 @pytest.mark.verifies("P3")
 @pytest.mark.heavy_cases("10000")
 @pytest.mark.parametrize("stored", [1_000, 10_000])
-async def test_the_reads_for_new_keys_after_a_restart_do_not_grow_with_the_stored_keys(nodes, stored):
+async def test_new_keys_need_no_read_once_their_look_ups_have_paid_for_the_load(nodes, stored):
     system, journal, accounts = await restarted(nodes, stored)
-    await put_all(accounts, range(stored, stored + 100))
+    await put_all(accounts, range(stored, stored + stored // 4))
     await spin_until(lambda: filter_of(system).cursor is None)
-    await put_all(accounts, range(stored + 100, stored + 1_000))
-    assert journal.calls["find_keys"] == 1
-    assert journal.calls["read_fingerprints"] == 1 + stored // 8_192
-    assert 4 * stored < system.region.services.memory.keys_bytes < 5 * (stored + 1_100)
-    await put_all(accounts, range(stored + 1_000))
-    assert await accounts[0].balance() == stored + 1_000
+    assert journal.calls["read_fingerprints"] == 1 + stored // 2_048
+    journal.calls.clear()
+    await put_all(accounts, range(stored + stored // 4, 2 * stored))
+    assert journal.calls["find_keys"] == 0
+    assert 4 * 2 * stored < system.region.services.memory.keys_bytes < 5 * (2 * stored + 100)
+    await put_all(accounts, range(2 * stored))
+    assert await accounts[0].balance() == 2 * stored
 
 
 @pytest.mark.verifies("P3")
@@ -140,7 +141,7 @@ async def test_an_entity_with_few_calls_loads_nothing_and_one_with_some_loads_li
     await put_new(account, "some", 1)
     assert journal.calls["read_fingerprints"] == 1
     assert system.region.services.memory.keys_bytes < 5 * 2_100
-    await put_new(account, "more", 55)
+    await put_new(account, "more", 56)
     assert journal.calls["read_fingerprints"] == 1
     await put_new(account, "busy", 1)
     assert journal.calls["read_fingerprints"] == 2
@@ -185,19 +186,21 @@ async def test_keys_that_are_pending_or_used_during_a_load_are_in_the_filter(nod
 
 
 @pytest.mark.verifies("P3")
-async def test_a_fenced_call_looks_further_back_than_a_loaded_filter(nodes):
+@pytest.mark.parametrize("is_fenced", [False, True])
+async def test_a_loaded_filter_has_the_keys_from_before_the_window(nodes, is_fenced):
     system, _, [account] = await restarted(nodes, 1)
     nodes.clock.wall_offset_us += 100 * HOUR_US
     await put_new(account, "new")
-    assert filter_of(system).lacks("k0")
+    assert filter_of(system).lacks("unused")
     call, shard = put(account, "k0"), system.region.shard_of("account/0")
-    call.fence = shard.number, shard.tenure
+    if is_fenced:
+        call.fence = shard.number, shard.tenure
     assert await sent(system, call, attempt=2) == 1
 
 
-@pytest.mark.verifies("P3")
 async def test_a_filter_that_was_loaded_while_the_clock_was_ahead_is_loaded_again(nodes):
-    system, journal, [account] = await restarted(nodes, 1)
+    """It would lack archived keys that are within the window again."""
+    _, journal, [account] = await restarted(nodes, 1)
     nodes.clock.wall_offset_us += 100 * HOUR_US
     # These store nothing, so the entity's time stays where it was.
     await asyncio.gather(
@@ -205,26 +208,24 @@ async def test_a_filter_that_was_loaded_while_the_clock_was_ahead_is_loaded_agai
     )
     await asyncio.sleep(1)
     await account.balance()
-    assert filter_of(system).lacks("k0")
+    assert journal.calls["read_fingerprints"] == 1
     nodes.clock.wall_offset_us -= 100 * HOUR_US
-    assert await put(account, "k0") == 1
-    await put_new(account, "new")
+    await put_new(account, "new", 2 * LOAD_AFTER_LOOK_UPS)
+    assert journal.calls["read_fingerprints"] == 2
     journal.calls.clear()
     await put_new(account, "newer")
     assert set(journal.calls) == {"append"}
 
 
-async def test_fingerprints_expire_with_their_keys(nodes):
+async def test_a_filter_is_loaded_again_only_when_it_has_doubled(nodes):
     journal = SlowJournal()
     system = await nodes.start(journal, keys_window_s=3_600)
     account = system.get(Account, "a")
-    for hour in range(10):
-        for half in range(2):
-            await put_new(account, f"{hour}.{half}.", 50)
-            nodes.clock.wall_offset_us += HOUR_US // 2
-            assert system.region.services.memory.keys_bytes <= 5 * 200
-        assert await put(account, f"{hour}.1.0") == 100 * hour + 51
-    assert journal.calls["read_fingerprints"] == 9
+    for hour in range(16):
+        await put_new(account, f"{hour}.", 50)
+        nodes.clock.wall_offset_us += HOUR_US
+        assert await put(account, "0.0") == 1
+    assert journal.calls["read_fingerprints"] == 4
 
 
 @pytest.mark.parametrize(
@@ -272,7 +273,7 @@ async def test_a_failed_load_fails_no_call_and_is_tried_again(nodes):
 
 async def test_passivation_stops_a_load_and_frees_its_memory(nodes):
     system, journal, accounts = await restarted(nodes, 2_100, passivate_after_s=1.0)
-    await put_new(accounts[0], "new", 63)
+    await put_new(accounts[0], "new", 64)
     assert system.region.services.memory.keys_bytes > 0
     read = journal.inner.read_fingerprints
 

@@ -185,7 +185,7 @@ async def test_an_id_that_is_used_again_during_the_removal_loses_nothing(journal
     async with node(journal, clock) as system:
 
         async def reuse():
-            return [await system.get(Draft, id).note.options(idempotency_key="k")("new") for id in ids]
+            return [await system.get(Draft, id).note.options(idempotency_key="again")("new") for id in ids]
 
         await system.served()
         clock.skip(days=8)

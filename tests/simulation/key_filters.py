@@ -57,7 +57,7 @@ class Tally(PersistentActor[Marks, Marked], name="tally"):
 
 
 class KeyRun:
-    """One run. ``findings`` has the kinds "repeated", "memory", "expired" and "run". ``did`` counts what happened."""
+    """One run. ``findings`` has the kinds "repeated", "memory" and "run". ``did`` counts what happened."""
 
     def __init__(self, seed: int) -> None:
         random = self._random = stream(seed, "keys")
@@ -87,7 +87,7 @@ class KeyRun:
             self.did["gave up"] += 1
             give_up(key_filter)
 
-        with patch.multiple(key_reads, _PAGE_KEYS=12, _BUSY_KEYS=384), patch.object(KeyFilter, "give_up", counted):
+        with patch.multiple(key_reads, _PAGE_KEYS=12), patch.object(KeyFilter, "give_up", counted):
             self.world.run(self._story)
         if problems := self.world.findings():
             self.findings["run"] = "; ".join(problems)
@@ -138,24 +138,19 @@ class KeyRun:
                 key_filter = entity.gate.keys.filter
                 held_bytes += sum(map(len, key_filter._buckets or ()))
                 self.did["loading"] += key_filter.cursor is not None
-                if 0 < key_filter.since_us < INT64_MAX:
-                    self.did["loaded"] += 1
-                    if entity.time_us - key_filter.since_us > 2 * WINDOW_US:
-                        self.findings["expired"] = f"{entity.stream} keeps keys of more than two windows"
+                self.did["loaded"] += 0 < key_filter.since_us < INT64_MAX
         counted_bytes = system.region.services.memory.keys_bytes
         if not held_bytes <= counted_bytes <= min(held_bytes * 5 // 4, self._settings.keys_of_all_max_bytes):
             self.findings["memory"] = f"the filters have {held_bytes} bytes, and {counted_bytes} are counted"
 
     def _audit(self, events: list[Any]) -> None:
-        """A key acts again only after the window, and that of a fenced call never does."""
-        last_us: dict[str, int] = {}
+        """No key acts twice, however late it comes again."""
+        first_us: dict[str, int] = {}
         for event in events:
-            if event.key in last_us:
-                self.did["key expired"] += 1
-                after_us = event.time_us - last_us[event.key]
-                if after_us <= WINDOW_US or event.key.startswith("fenced"):
-                    self.findings["repeated"] = f"{event.key!r} acted again on {event.stream} after {after_us} µs"
-            last_us[event.key] = event.time_us
+            if event.key in first_us:
+                after_us = event.time_us - first_us[event.key]
+                self.findings["repeated"] = f"{event.key!r} acted again on {event.stream} after {after_us} µs"
+            first_us.setdefault(event.key, event.time_us)
 
 
 # ---------------------------------------------------------------------------------------------------------- mutations
@@ -179,11 +174,8 @@ def _recording_begins_after_the_load() -> Any:
     return patch.object(Keys, "remember", remembered)
 
 
-def _a_loaded_filter_answers_every_call() -> Any:
-    def is_ruled_out(self: Keys, call: Any, key: str) -> bool:
-        return self.filter.since_us < INT64_MAX and self.filter.lacks(key)
-
-    return patch.object(Keys, "_is_ruled_out", is_ruled_out)
+def _loads_end_with_the_window() -> Any:
+    return patch("actorkit.persistence.handling.key_filter.stored_or_archived_since", lambda time_us: max(time_us, 0))
 
 
 def _one_page_is_loaded() -> Any:
@@ -202,16 +194,6 @@ def _a_full_filter_is_kept() -> Any:
     return patch.object(KeyFilter, "drop", kept)
 
 
-def _fingerprints_never_expire() -> Any:
-    add = KeyFilter.add
-
-    def added(self: KeyFilter, key: str, time_us: int = 0) -> None:
-        """Only a loaded filter is kept, because ``_look`` cannot tell the age of another one."""
-        add(self, key, 0 if self.since_us else time_us)
-
-    return patch.object(KeyFilter, "add", added)
-
-
 def _loads_are_not_counted() -> Any:
     add_page = KeyFilter.add_page
 
@@ -227,10 +209,9 @@ def _loads_are_not_counted() -> Any:
 MUTATIONS: dict[str, tuple[Callable[[], Any], str]] = {
     "pending keys": (_pending_keys_are_left_out, "repeated"),
     "keys during a load": (_recording_begins_after_the_load, "repeated"),
-    "reach of a filter": (_a_loaded_filter_answers_every_call, "repeated"),
+    "old keys": (_loads_end_with_the_window, "repeated"),
     "all pages": (_one_page_is_loaded, "repeated"),
     "overflow": (_a_full_filter_is_kept, "repeated"),
-    "expiry": (_fingerprints_never_expire, "expired"),
     "counted loads": (_loads_are_not_counted, "memory"),
 }
 """Each mutation's patch, and the kind of finding that it must cause."""

@@ -21,7 +21,7 @@ def test_no_repeated_key_is_missed_while_filters_load_expire_and_overflow(block,
         run = KeyRun(seed).run()
         assert not run.findings, f"seed {seed}"
         did += run.did
-    assert set(did) == {"loading", "loaded", "gave up", "key expired"}
+    assert set(did) == {"loading", "loaded", "gave up"}
 
 
 @pytest.mark.mutation

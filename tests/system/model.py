@@ -297,6 +297,14 @@ class Model:
             self.journal.replies[key] = self.shopper(shopper).cents
         return self.journal.replies[key]
 
+    def may_retry_deposit(self) -> bool:
+        """A key counts within the window, and then while neither retention nor the archiver can take its event."""
+        if self.last_keyed is None:
+            return False
+        shopper, _, key, at_h = self.last_keyed
+        life = self.journal.shoppers.get(shopper, Shopper()).life
+        return self.now_h < at_h + 24 or any(event.note == key and not event.may_be_archived for event in life)
+
     def withdraw(self, shopper: str, cents: int) -> None:
         self._emit(shopper, "Withdrawn", cents=-cents)
 

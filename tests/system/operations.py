@@ -85,7 +85,7 @@ async def deposit(model: Model, real: Deployment, shopper: str, cents: int) -> N
     await retry_deposit.function(model, real)
 
 
-@operation(when=lambda model: model.last_keyed and model.now_h < model.last_keyed[3] + 24)
+@operation(when=lambda model: model.may_retry_deposit())
 async def retry_deposit(model: Model, real: Deployment) -> None:
     assert model.last_keyed is not None
     shopper, cents, key, _ = model.last_keyed
@@ -93,7 +93,7 @@ async def retry_deposit(model: Model, real: Deployment) -> None:
     assert reply == model.deposit(shopper, cents, key)
 
 
-@operation(when=lambda model: model.last_keyed and model.now_h < model.last_keyed[3] + 24)
+@operation(when=lambda model: model.may_retry_deposit())
 async def deposit_often(model: Model, real: Deployment) -> None:
     """Enough keys for an entity to load its key filter, which overflows the third time. Then every key is repeated."""
     assert model.last_keyed is not None

@@ -38,7 +38,8 @@ ON_SQLITE: dict[str, list[Step]] = {
     ],
     "a key filter loads, expires and overflows": [
         op.deposit("ann", 10), op.back_up(), op.deposit_often(), op.restore(), op.deposit_often(), op.pass_time(28),
-        op.deposit("ann", 10), op.deposit_often(), op.deposit_often(), op.deposit_often(),
+        op.retention(), op.retry_deposit(), op.deposit("ann", 10), op.deposit_often(), op.deposit_often(),
+        op.pass_time(61), op.deposit_often(),
     ],
     "a deleted entity needs no archive": [
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.close_account("ann"),

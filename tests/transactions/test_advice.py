@@ -34,6 +34,8 @@ async def test_a_reused_key_says_whether_the_first_attempt_was_rejected_or_execu
         with pytest.raises(IdempotencyKeyReused, match="executed") as after_success:
             await reuse(rich, y, 1)
         assert "rejected" not in str(after_success.value)
+        assert after_rejection.value.details == {"took_effect": False}
+        assert after_success.value.details == {"took_effect": True}
 
 
 async def test_a_rejection_that_is_not_remembered_leaves_the_key_to_other_arguments(actor_system):

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import OutcomeUnknown, atomically
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.state_actor.kit import Counter
@@ -27,6 +28,7 @@ def transaction(system, cents, deadline_s):
 @pytest.mark.verifies("P10")
 @pytest.mark.parametrize("deposit", [command, state_actor, transaction])
 async def test_the_failure_of_a_first_append_does_not_say_that_the_second_was_not_stored(actor_system, deposit):
+    """https://github.com/CorfuDB/CorfuDB/issues/974"""
     journal = FaultyJournal(MemoryJournal())
     system = await actor_system(Wallet, Counter, journal=journal)
     await deposit(system, 1, 5)
@@ -46,3 +48,18 @@ async def test_the_failure_of_a_first_append_does_not_say_that_the_second_was_no
     await journal.release_hung()
     await patient
     assert await deposit(system, 0, 5) in (111, (111,))
+
+
+@pytest.mark.verifies("P10")
+@pytest.mark.parametrize("deposit", [command, state_actor, transaction])
+async def test_a_definite_error_after_a_commit_in_doubt_does_not_end_the_doubt(actor_system, deposit):
+    """https://github.com/apache/couchdb/pull/3569"""
+    journal = FaultyJournal(MemoryJournal())
+    system = await actor_system(Wallet, Counter, journal=journal)
+    await deposit(system, 1, 5)
+    journal.faults.append(BatchFault.UNCERTAIN_STORED)
+    journal.on_read = lambda name: JournalUnavailable("down")
+    with pytest.raises(OutcomeUnknown):
+        await deposit(system, 10, 2)
+    journal.on_read = None
+    assert await deposit(system, 0, 60) in (11, (11,))

@@ -10,6 +10,9 @@ A stream can be read in three ways, which differ only if some of the wanted even
 - ``parts_of(store).recent`` is the engine's ``DatabaseLog``, and leaves them out;
 - ``without_archive(store)`` raises ``NeedsArchive``, so that the caller can repeat its work in a separate queue.
 
+A look-up of a key reads the fingerprints of all the stream's keys that were archived from ``since_us`` on. So entities
+pass ``stored_or_archived_since``, which limits only that part. A new key then costs no more as the archive grows.
+
 This module is the door to the archive for the layers above the journal. They use ``without_archive``,
 ``NeedsArchive``, ``find_archive`` and ``SegmentUnreadable``.
 """
@@ -140,6 +143,7 @@ class ArchivedLog:
         found, has_archive = await self._database.find_key(stream, key, since_us=since_us)
         if not has_archive:
             return found
+        since_us = abs(since_us)
         after = 0 if found is None else found.position
         blocks = await self._index.keyed_blocks(stream, since_us=since_us, after=after, fingerprint=fingerprint(key))
         for block in blocks:
@@ -158,7 +162,7 @@ class ArchivedLog:
             return found
         by_stream: dict[tuple[str, int], dict[int, list[int]]] = {}
         for n, (stream, key, since_us) in enumerate(asked):
-            wanted = by_stream.setdefault((stream, since_us), {})
+            wanted = by_stream.setdefault((stream, abs(since_us)), {})
             wanted.setdefault(memoryview(fingerprint(key)).cast("I")[0], []).append(n)
         groups = list(by_stream.values())
         # The database searches for a stream's only key itself, and returns no other segment's hashes.
@@ -180,7 +184,7 @@ class ArchivedLog:
         ended = [n for n, page in enumerate(pages) if page.next is None]
         if not has_archive or not ended:
             return pages
-        asked = [(cursors[n].stream, cursors[n].since_us, cursors[n].segment, b"") for n in ended]
+        asked = [(cursors[n].stream, abs(cursors[n].since_us), cursors[n].segment, b"") for n in ended]
         segments_max = 1 + limit // _KEYS_PER_SEGMENT
         entries = sorted(await self._index.fingerprints(asked, limit=segments_max))
         for place, group in groupby(entries, lambda entry: entry[0]):

@@ -2,7 +2,10 @@
 
 A key with an unseen fingerprint is new, and needs no journal read. A small entity gets all its fingerprints with its
 events, at its activation. Any other one looks keys up at first, and then ``key_reads.py`` loads its filter. A filter
-that is too old or too large is dropped, and loaded again in the same way.
+that is too large, or may be mostly stale, is dropped, and loaded again in the same way.
+
+A load reads every key of the entity, which may be millions. So look-ups pay for it: each one lets it read a few keys.
+An entity that soon falls idle has then loaded little, and no command costs more because its entity has more keys.
 
 Why no key is missed. Only the entity writes keys to its stream. When a load begins, each key is either stored, and the
 load reads it; or pending, and is added at once; or not used yet, and is added when its command runs.
@@ -18,13 +21,16 @@ from typing import Final, Protocol
 from zlib import crc32
 
 from actorkit.journal.engine.checks import INT64_MAX
-from actorkit.journal.records import KeyCursor
+from actorkit.journal.records import KeyCursor, stored_or_archived_since
 from actorkit.persistence.settings import PersistenceSettings
 
 FINGERPRINT_BYTES: Final = 4
 """A fingerprint is the key's CRC-32, as in the archive's index. So a load need not read archived records."""
 LOAD_AFTER_LOOK_UPS: Final = 8
 """For an entity with fewer calls, a load would cost more than it saves."""
+_CREDIT_OF_A_READ: Final = 32
+_CREDIT_OF_A_KEY: Final = 4
+"""The keys that a load may read for each shared look-up, and for each key in it. That costs less than the look-up."""
 _BUCKET_KEYS: Final = 128
 _BUCKET_OVERHEAD_BYTES: Final = 128
 _pack: Final = Struct("I").pack
@@ -47,22 +53,25 @@ class KeyFilter:
     _settings: PersistenceSettings
     _memory: _Memory
     since_us: int = INT64_MAX
-    """The filter has every key that was stored at this time or later."""
+    """Below ``INT64_MAX``, the filter has every key of the database, and the archived keys from this time on."""
     cursor: KeyCursor | None = None
     """The place at which the load continues, or ``None`` if there is no load."""
     looked_up: int = 0
     """The number of keys that the entity has looked up in the journal."""
+    credit: int = 0
+    """The number of keys that look-ups have paid for, less those loaded. A load pauses while this is negative."""
     size_bytes: int = 0
     _buckets: list[bytearray] | None = None
     """The concatenated fingerprints, by their lowest bits, or ``None`` while no keys are recorded."""
     _mask: int = 0
     _count: int = 0
+    _loaded: int = 0
     _capacity: int = 0
     _expires_us: int = 0
     _load_at: int = LOAD_AFTER_LOOK_UPS
 
     def lacks(self, key: str) -> bool:
-        """Return True if the key was not used since ``since_us``. False proves nothing."""
+        """Return True if the key is not among those that ``since_us`` describes. False proves nothing."""
         buckets = self._buckets
         if buckets is None:
             return False
@@ -84,8 +93,8 @@ class KeyFilter:
         buckets = self._buckets
         if buckets is None:
             return
-        if time_us >= self._expires_us:
-            # The filter spans up to two windows by now. A new load leaves the expired keys out.
+        if time_us >= self._expires_us and self._count >= 2 * self._loaded and self.cursor is None:
+            # Retention may have removed most keys. The filter has doubled, so all loads together read each key twice.
             self.drop()
             return
         mark = crc32(key.encode("utf-8", "surrogatepass"))
@@ -107,6 +116,8 @@ class KeyFilter:
             return
         count = len(fingerprints) // FINGERPRINT_BYTES
         self._count += count
+        self._loaded += count
+        self.credit -= count
         self.size_bytes += len(fingerprints)
         self._memory.keys_bytes += len(fingerprints)
         if self._grow(buckets):
@@ -143,12 +154,15 @@ class KeyFilter:
     def count_look_ups(self, count: int, stream: str, window_start_us: int, pending: Iterable[str]) -> None:
         """Count keys that the filter could not rule out, and set ``cursor`` once a load is worth its cost."""
         self.looked_up += count
+        if count:
+            self.credit += _CREDIT_OF_A_READ + count * _CREDIT_OF_A_KEY
         if max(window_start_us, 0) < self.since_us < INT64_MAX:
             # The clock has been set back since the load.
             self.drop()
         if self._buckets is None and self.looked_up >= self._load_at and self._settings.keys_in_memory:
             self.begin(window_start_us + keys_window_us(self._settings))
-            self.cursor = KeyCursor(stream, window_start_us, INT64_MAX, INT64_MAX)
+            self.cursor = KeyCursor(stream, stored_or_archived_since(window_start_us), INT64_MAX, INT64_MAX)
+            self.credit = 0
             for key in pending:
                 self.add(key)
 
@@ -163,6 +177,7 @@ class KeyFilter:
         self._buckets = None
         self._mask = 0
         self._count = 0
+        self._loaded = 0
         self.size_bytes = 0
         self.since_us = INT64_MAX
         self.cursor = None

@@ -1,5 +1,7 @@
 """Idempotency keys of one entity: which of them the journal has, and with which outcome.
 
+A key counts for as long as its record is in the database. An archived one counts within ``keys_window_s``.
+
 Only the journal's index lists the keys and their outcomes, and an activation waits for no read of its own for them.
 When the next call has an unknown key, the keys of all waiting calls are looked up together, while earlier commands are
 still being committed. The read cannot see those commands, so their keys are kept in memory until they are stored.
@@ -15,7 +17,7 @@ from itertools import chain, islice
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from actorkit.errors import JournalError, Overloaded, Unavailable
-from actorkit.journal.records import UNDECIDED, AskedKey
+from actorkit.journal.records import UNDECIDED, AskedKey, stored_or_archived_since
 from actorkit.persistence.calls import Call
 from actorkit.persistence.handling.key_filter import FINGERPRINT_BYTES, KeyFilter, keys_window_us
 from actorkit.persistence.handling.services import EntityServices
@@ -27,8 +29,6 @@ It is the stored outcome for a repeat, and ``"new"`` for a first call. It is ``O
 entity already has ``keys_max`` keys.
 """
 
-RESENT_WINDOW_MIN_US: Final = 60_000_000
-"""Longer than any hold of a transaction. If a resent hop missed its key, its entity would store its part twice."""
 _SINGLE_READS_MAX: Final = 8
 """The most keys that one entity reads individually at the same time, after a batched read left them unresolved."""
 
@@ -75,7 +75,7 @@ class Keys:
             if stored_keys:
                 self.filter.add_page(stored_keys)
         self._count = None if stored_keys is None else len(stored_keys) // FINGERPRINT_BYTES
-        """An upper bound on the number of the entity's unexpired keys, or ``None`` until they are counted.
+        """An upper bound on the number of the entity's keys within the window, or ``None`` until they are counted.
 
         It is compared with ``keys_max``.
         """
@@ -140,17 +140,17 @@ class Keys:
         return found
 
     def _is_ruled_out(self, call: Call[Any], key: str) -> bool:
-        """Return True if the filter lacks a key, and reaches as far back as a look-up of that key would."""
+        """Return True if the filter lacks a key, and reaches as far into the archive as a look-up would."""
         entity = self._entity
         since_us = self.filter.since_us
         if entity is None or not self.filter.lacks(key):
             return False
         if not since_us:
             return True
-        if call.fence is None and call.handler.kind.has_method and entity.time_us - self._window_us >= since_us:
-            # The usual case needs no clock.
-            return True
-        return self._look_back_us(call, self._window_start_us(entity)) >= since_us
+        if _has_internal_key(call):
+            return False
+        # The usual case needs no clock.
+        return entity.time_us - self._window_us >= since_us or self._window_start_us(entity) >= since_us
 
     def remember(self, call: Call[Any], key: str, outcome: bytes) -> None:
         """Keep the outcome for an idempotency key in ``pending``. The output gate removes it once it is committed."""
@@ -170,12 +170,13 @@ class Keys:
             return []
         self.forget_look_up()
         stream = entity.stream
-        since_us = self._window_start_us(entity)
+        window_start_us = self._window_start_us(entity)
+        since_us = stored_or_archived_since(window_start_us)
         known = self.known
         pending = self.pending
         wanted: list[AskedKey] = []
         # If the count fails, the calls whose keys were asked for fail with it.
-        may_skip = self.filter.since_us <= since_us and not self._needs_count
+        may_skip = self.filter.since_us <= max(window_start_us, 0) and not self._needs_count
         members = self.members
         self.members = ()
         for call in chain(members, islice(entity.waiting, calls_max)):
@@ -194,24 +195,16 @@ class Keys:
             if not needs_look_up or (may_skip and self._is_ruled_out(call, key)):
                 continue
             known[key] = "new"
-            if call.fence is None and call.handler.kind.has_method:
-                wanted.append((stream, key, since_us))
+            if _has_internal_key(call):
+                wanted.append((stream, key, 0))
             else:
-                wanted.append((stream, key, self._look_back_us(call, since_us)))
+                wanted.append((stream, key, since_us))
         loaders = self._services.key_reads.loaders
         if loaders is not None:
-            self.filter.count_look_ups(len(wanted), stream, since_us, pending)
+            self.filter.count_look_ups(len(wanted), stream, window_start_us, pending)
             if self.filter.cursor is not None:
                 loaders.of_stream(stream).load(self.filter, self.filter.cursor)
         return wanted
-
-    def _look_back_us(self, call: Call[Any], window_start_us: int) -> int:
-        """Return the time from which a stored key counts. Fenced calls and transactions may look further back."""
-        if _has_internal_key(call):
-            return 0
-        if call.attempt == 1 or call.handler.kind.has_method:
-            return window_start_us
-        return min(window_start_us, self._services.clock.wall_us() - RESENT_WINDOW_MIN_US)
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
         entity = self._entity
@@ -258,7 +251,7 @@ class Keys:
                 if room_bytes <= 0 or self._entity is None:
                     break
             if self._needs_count:
-                # Count again, since stored keys expire. A key that is stored during the read may count twice.
+                # Count again, since stored keys leave the window. A key that is stored during the read may count twice.
                 some = [(entity.stream, key, 0) for key, found in self.known.items() if found == "new"]
                 pending = len(self.pending)
                 self._count = pending + await store.count_keys(entity.stream, since_us=self._window_start_us(entity))
@@ -284,5 +277,5 @@ class Keys:
 
 
 def _has_internal_key(call: Call[Any]) -> bool:
-    """Return True for a fenced call, or a transaction whose key is its id. Such a key has no expiry and no limit."""
+    """Return True for a fenced call, or a transaction whose key is its id. Such a key has no window and no limit."""
     return call.fence is not None or (call.key == call.command_id and not call.handler.kind.has_method)

@@ -13,7 +13,7 @@ by a model only (see ``linearizability``).
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
@@ -28,15 +28,14 @@ from actorkit.testing.checkers.history import History, Operation, Outcome, Viola
 from actorkit.testing.checkers.shares import by_entity
 from actorkit.transactions.records import is_transaction_id
 
-_KEYS_WINDOW_US: Final = 24 * 3600 * 1_000_000
 
-
-def audit_journal(contents: Contents, *, keys_window_us: int = _KEYS_WINDOW_US) -> list[Violation]:
+def audit_journal(contents: Contents, *, keys_window_us: int | None = None) -> list[Violation]:
     """Checks that the journal is consistent in itself (invariant F), and has no part of a transaction alone (P24).
 
     Args:
         contents: The journal's contents.
-        keys_window_us: The time after which an idempotency key may take effect again.
+        keys_window_us: The time after which an idempotency key may have taken effect again. Pass it for a journal that
+            has an archive, or that a release before 0.10.0 has written.
 
     Returns:
         The violations.
@@ -132,13 +131,13 @@ def _check_commands(stream: str, records: Sequence[Recorded]) -> Iterator[Violat
         current = command if record.outcome is None else None
 
 
-def _check_keys(stream: str, records: Sequence[Recorded], window_us: int) -> Iterator[Violation]:
+def _check_keys(stream: str, records: Sequence[Recorded], window_us: int | None) -> Iterator[Violation]:
     newest: dict[str, Recorded] = {}
     for record in records:
         if record.key is None:
             continue
         before = newest.get(record.key)
-        if before is not None and record.time_us - before.time_us <= window_us:
+        if before is not None and (window_us is None or record.time_us - before.time_us <= window_us):
             what = f"key {record.key!r} has a second effect at position {record.position}, after {before.position}"
             yield Violation("F", stream, what)
         newest[record.key] = record

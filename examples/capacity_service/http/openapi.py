@@ -96,7 +96,7 @@ _MEANINGS: Final = {
     "status": "Only reservations with this status.",
     "at_version": "Show the pool as it was at this version.",
     "at_time": "Show the pool as it was at this time.",
-    "Idempotency-Key": "A repeat with this key and body within 24 hours gets the first answer, and does nothing twice.",
+    "Idempotency-Key": "A repeat with this key and body gets the first answer, and does nothing twice.",
     "X-Consistency-Token": "Stands for a write. Availability that is asked with this token shows that write.",
     "ReserveRequest.reservation_id": "Your own id within the pool, such as an order number. A repeat is a retry.",
     "ReleaseRequest.quantity": "The most units to release. Without it, all are released.",

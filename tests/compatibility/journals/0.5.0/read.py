@@ -172,14 +172,14 @@ async def read(store, directory, kept):
             assert await system.get(Meter, id).tick() == kit.TICKS + 1
         assert await system.get(Card, "erased").load(1) == 100
 
-    # The open holds are overdue now, and the keys have expired.
+    # The open holds are overdue now, and the key window has passed.
     cards = CARDS | {"alarm": 300, "erased": 100}
     async with kit.system_of(store, directory, kit.WRITTEN + timedelta(hours=30), SETTINGS) as system:
         await check_views(system, cards, {"hall": 1000 - (8 + 64 + 256), "annex": 100 - 2})
         await check_pools_after_expiry(system, kept["bookings"])
         async with kit.tables_of(system, store, directory) as tables:
             await check_tables(tables, kept["token"], cards, {"hall": 8 + 64 + 256, "annex": 2, "cellar": 0})
-        assert await kit.keyed(system.get(Card, "ann").load, "converted")(1) == 2500
+        assert await kit.keyed(system.get(Card, "ann").load, "unused")(1) == 2500
 
 
 def check_handlers_unchanged(database):
