@@ -54,7 +54,7 @@ def node(journal, **options):
 
 
 def shown(system):
-    return {id: entry.value for id, entry in system.view(ViewedShelf.units).items().items()}
+    return {id: entry.value for id, entry in system.view(ViewedShelf.units).partial().items().items()}
 
 
 @pytest.mark.verifies("P6")

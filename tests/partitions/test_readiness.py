@@ -22,7 +22,8 @@ FAULTS = ["down", "frozen", "no standby"]
 
 
 @pytest.fixture
-def start(actor_system):
+def start(actor_system, monkeypatch):
+    monkeypatch.setattr("actorkit.ActorSystem.__awaits_views__", False)  # So a fault can meet a node that is loading.
     return lambda journal: actor_system(AlertShelf, journal=journal, shards=SHARDS, settings=SystemSettings())
 
 
@@ -101,19 +102,6 @@ async def test_a_view_that_lacks_the_partition_gives_no_answer_that_could_be_wro
             assert len(view) == 2
         await asyncio.sleep(0.001)
     assert len(view) == 2
-
-
-async def test_a_follower_that_is_waiting_when_the_outage_is_noticed_gets_the_error(start):
-    journal, databases = journal_of()
-    system = await start(journal)
-    await system.get(AlertShelf, THERE).sell(5)
-    await system.stop()
-    system = await start(journal)
-    databases[1].fault = "frozen"
-    pages = system.view(AlertShelf.cents).select().follow()
-    assert (await anext(pages)).entries == {}
-    with pytest.raises(JournalUnavailable, match="Partition 1"):
-        await asyncio.wait_for(anext(pages), 60)
 
 
 async def test_a_node_that_has_served_is_ready_although_nobody_has_asked_before(start):

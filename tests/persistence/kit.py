@@ -308,6 +308,7 @@ class Nodes:
             settings=settings(**changes),
             on_fatal=self.fatal.append,
         )
+        system.__awaits_views__ = False  # So a test can act before the node has its shards.
         await system.start()
         self._running.append(system)
         return system

@@ -126,6 +126,7 @@ class Service:
 def service(actor_system, monkeypatch):
     # The audit replays its samples on purpose.
     monkeypatch.setattr(snapshot_audit.SnapshotAudit, "note", lambda *_: None)
+    monkeypatch.setattr("actorkit.ActorSystem.__awaits_views__", False)  # So a test can act during the first replay.
     return Service(actor_system)
 
 

@@ -12,6 +12,7 @@ from actorkit._util.loops import check_loop
 from actorkit.config import SystemSettings
 from actorkit.errors import InvalidCursor, JournalUnavailable
 from actorkit.readmodel import Query, View
+from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.blog import Post, Posts
@@ -126,6 +127,27 @@ async def test_a_view_is_complete_right_after_the_start():
         await asyncio.gather(*(system.get(GuardedSong, str(id)).like() for id in range(30)))
     async with system:
         assert system.view(GuardedSong.liked).select().sum("likes") == 30
+
+
+async def test_a_start_does_not_wait_long_for_a_view_that_takes_long(monkeypatch):
+    system = ActorSystem("memory://", shards=4)
+    async with system:
+        await system.get(GuardedSong, "a").like()
+    may_read = asyncio.Event()
+    read = JournalReader.read_together
+
+    async def read_late(self, streams):
+        await may_read.wait()
+        return await read(self, streams)
+
+    monkeypatch.setattr(JournalReader, "read_together", read_late)
+    async with asyncio.timeout(6), system:
+        view = system.view(GuardedSong.liked)
+        with pytest.raises(Unavailable):
+            view.select().sum("likes")
+        may_read.set()
+        await view.caught_up()
+        assert view.select().sum("likes") == 1
 
 
 async def test_a_start_does_not_wait_long_for_views_that_cannot_load():

@@ -79,6 +79,8 @@ async def test_a_view_is_rebuilt_from_the_journal_at_the_start(nodes: Nodes) -> 
     system = await nodes.start(ScriptedJournal(journal.inner), recovery_page_events=2)
     view = system.view(Hidden.balance)
     described = system.view(Hidden.described)
+    assert system.ready is not None
+    await spin_until(lambda: system.ready is None)
     assert {id: entry.value for id, entry in view.items().items()} == {f"a{n}": n for n in range(1, 30)}
     assert described.get("a7") == ("a7 has 7 at 1", 1)
     assert len(described) == 30

@@ -164,10 +164,6 @@ class Feeds:
         if self._timer is not None:
             self._timer.cancel()
         self._starting.clear()
-        self.wake_followers()
-
-    def wake_followers(self) -> None:
-        """Have each waiting follower check whether it can go on."""
         for feed in self._feeds.values():
             feed.wake_all()
 
