@@ -132,7 +132,7 @@ class Node:
         self.model.add(entity_type)
         remoting: Any = Messenger(network, name)
         self.model.replicate(remoting, self)
-        self.view: View[Availability] = self.model.view(entity_type, Shown.availability)
+        self.view: View[Availability] = self.model.view(entity_type, Shown.availability).partial()
         self.replicator = self.model.replicator
         assert self.replicator is not None
 

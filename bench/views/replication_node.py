@@ -59,7 +59,7 @@ class Node:
 
     async def shows(self, pools: int) -> float:
         """Returns when its view has all pools: when that was, and no earlier than it began to look."""
-        view = self._system.view(Shown.availability)
+        view = self._system.view(Shown.availability).partial()
         async with asyncio.timeout(SHOWN_MAX_S):
             while len(view) < pools:
                 await asyncio.sleep(LOOK_S)

@@ -28,7 +28,7 @@ SHOWN_MAX = 50
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncGenerator[dict[str, ActorSystem]]:
     async with tune_gc(), ActorSystem(JOURNAL, entities=[Seat, Order]) as system:
-        await system.view(Seat.holder).caught_up(deadline_s=120)  # Until the views have loaded, sold seats look free.
+        await system.view(Seat.holder).caught_up(deadline_s=120)  # A large view loads after the start.
         yield {"system": system}
 
 
