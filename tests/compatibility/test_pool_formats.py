@@ -18,11 +18,11 @@ from actorkit.testing.systems import ALONE
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.state import PoolState
 from actorkit.workflow.events import Attempts, Waits
-from actorkit.workflow.model.identity import Keys
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.compatibility.formats import describe
+from tests.workflow.kit import use_keys_of_0_4_0
 
 RECORDED = Path(__file__).parent / "pools.json"
 
@@ -60,8 +60,7 @@ async def test_a_job_keeps_its_stream_its_options_and_the_id_of_its_ticket(
 ):
     """A release that derived another id from a stored history would start each running step again."""
     if not by_arguments:
-        # Releases up to 0.9.0 could store such a history.
-        monkeypatch.setattr(RunEntity, "_first_keys", lambda *_, **__: Keys(seed=1, salted=False, removals=0))
+        use_keys_of_0_4_0(monkeypatch)
     workflows = WorkflowSettings(pools="workers")
     system = await actor_system(settings=msgspec.structs.replace(ALONE, workflows=workflows))
     await system.get(pinned_resize.options(key="k", priority=2).delayed(timedelta(seconds=1)), "a").start(3)

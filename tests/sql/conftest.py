@@ -1,8 +1,7 @@
 import pytest
 
-from actorkit.workflow.model.identity import Keys, first_seed
-from actorkit.workflow.storage import transitions
 from tests.sql.kit import Shop
+from tests.workflow.kit import use_keys_of_0_4_0
 
 
 @pytest.fixture(params=[False, True], ids=["sync", "async"])
@@ -45,5 +44,4 @@ def blocking(tmp_path):
 @pytest.fixture
 def keys_of_0_4_0(monkeypatch):
     """Step keys ignore a run's arguments, as those of release 0.4.0 and earlier did."""
-    monkeypatch.setattr(transitions, "first_seed", lambda *known: first_seed(*known[:-1], work=b""))
-    monkeypatch.setattr(transitions, "Keys", lambda seed, _, removals: Keys(seed, bool(removals), removals))
+    use_keys_of_0_4_0(monkeypatch)

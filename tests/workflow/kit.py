@@ -12,7 +12,9 @@ import pytest
 
 from actorkit import ActorSystem, step
 from actorkit.testing.systems import ALONE
+from actorkit.workflow.model.identity import Keys, first_seed
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.storage.transitions import RunTransitions
 
 effects = []
 """What steps have done, in order."""
@@ -108,3 +110,13 @@ async def on_first_node(cluster, call):
     while not task.done():
         await asyncio.sleep(0.01)
     task.result()
+
+
+def use_keys_of_0_4_0(monkeypatch):
+    """Give new runs step keys that ignore their arguments, as release 0.4.0 did."""
+
+    def first_keys(self, beginning, *, is_child):
+        seed = first_seed(self._environment.journal_id, self._entity.stream, self.removals, b"")
+        return Keys(seed, self.removals > 0, self.removals)
+
+    monkeypatch.setattr(RunTransitions, "_first_keys", first_keys)
