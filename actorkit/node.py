@@ -677,12 +677,10 @@ class ActorSystem:
         step: str | None = None,
         started_after: datetime | None = None,
         started_before: datetime | None = None,
-        newest_first: bool = False,
     ) -> RunListing:
         """Find runs: `async for run in system.runs(attributes={"customer": "acme"}, phase="waiting")`.
 
-        The listing reads the journal and activates no run. It is newest first, with one exception: a `workflow` that
-        is filtered by no more than `phase`, `step` and `started_before` is listed by phase and step, then oldest first.
+        The listing reads the journal and activates no run. It is newest first.
 
         Args:
             workflow: Only runs of this function marked with `@workflow`, or of this `job` of a step.
@@ -693,7 +691,6 @@ class ActorSystem:
             step: Only runs that are at this step, such as `Wallet.hold`.
             started_after: Only runs that started after this time.
             started_before: Only runs that started before this time.
-            newest_first: List newest first whatever the filters are.
 
         Returns:
             A listing to iterate over with `async for`, or to read in pages with its `page` method.
@@ -715,8 +712,7 @@ class ActorSystem:
             started_after=started_after,
             started_before=started_before,
         )
-        is_search = workflow is None or any(each is not None for each in (attributes, parent, fork_of, started_after))
-        return RunListing(self.store, wanted, newest_first=newest_first or is_search)
+        return RunListing(self.store, wanted)
 
     async def steps(
         self, run: RunReference[..., Any] | str, *, offset: int = 0, limit: int = 1_000

@@ -34,7 +34,6 @@ from actorkit.queries.operators import described_pauses, pausable_workflows
 from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
 from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import matching_runs
 from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
@@ -272,7 +271,7 @@ def reindex_runs(wanted: _Filter) -> None:
     async def work(store: Store) -> None:
         if await attribute_index(store) is None:
             raise click.ClickException("The journal has no table of run attributes. Run `actorkit journal upgrade`.")
-        listing = RunListing(store, wanted.runs, newest_first=True)
+        listing = RunListing(store, wanted.runs)
         async with _client(wanted.journal) as system:
             page = await listing.page()
             count = await run_actions.reindex(system.runner, page.runs)
@@ -340,8 +339,7 @@ async def _list(wanted: RunFilter, as_json: bool, store: Store) -> None:
     if as_json:
         click.echo("[", nl=False)
         separator = ""
-        # Scripts may rely on the order that the options of earlier releases have.
-        async for run in _matching(wanted, store, newest_first=wanted.started_since is not None):
+        async for run in _matching(wanted, store):
             click.echo(separator + json.dumps(msgspec.to_builtins(run)), nl=False)
             separator = ",\n "
         click.echo("]")
@@ -385,9 +383,9 @@ async def _print_pauses(store: Store, workflows: Container[str] | None = None) -
             click.echo(printable(f"To end that pause, run `actorkit runs resume --whole-workflow {name}`."))
 
 
-async def _matching(wanted: RunFilter, store: Store, *, newest_first: bool) -> AsyncIterator[ListedRun]:
+async def _matching(wanted: RunFilter, store: Store) -> AsyncIterator[ListedRun]:
     run = None
-    async for run in matching_runs(store, wanted, newest_first=newest_first):
+    async for run in RunListing(store, wanted):
         yield run
     if run is None:
         await _check_has_runs(store, wanted.workflow)
@@ -464,7 +462,7 @@ def _act_on(
 async def _selection(store: Store, wanted: RunFilter, key: str | None) -> list[PersistenceId]:
     """The matching runs, oldest first. The list is complete before the first action, which may add or change runs."""
     # Only this order has each run once, while runs change their phases.
-    found = _matching(wanted, store, newest_first=True)
+    found = _matching(wanted, store)
     return [PersistenceId(run.workflow, run.id) async for run in found if not run_actions.is_forked_with(run, key)][
         ::-1
     ]

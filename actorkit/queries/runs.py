@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from actorkit.journal.reading.browsing import browser_of
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.attributes import checked_attributes
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing
+from actorkit.workflow.storage.listing import PHASES, RunFilter
 
 _NO_PHASE: Final = ("",)
 """Phases that match no run. An empty tuple would match all."""
@@ -31,22 +31,6 @@ class RunCount(msgspec.Struct, frozen=True, order=True):
 async def count_runs(store: Store) -> list[RunCount]:
     """Counts all runs, sorted by workflow, phase and step. Reads one index entry for each run."""
     return sorted(RunCount(*key, count) for key, count in (await browser_of(store).count_steps()).items())
-
-
-async def matching_runs(store: Store, wanted: RunFilter, *, newest_first: bool = False) -> AsyncIterator[ListedRun]:
-    """Yields every matching run, by workflow, phase and step, then oldest first.
-
-    A search by attributes or links is always newest first.
-    """
-    if newest_first or wanted.conditions:
-        async for run in RunListing(store, wanted, newest_first=True):
-            yield run
-        return
-    workflows = [wanted.workflow] if wanted.workflow is not None else {name for name, _ in await store.count_runs()}
-    for workflow in sorted(workflows):
-        async for run in RunListing(store, msgspec.structs.replace(wanted, workflow=workflow), newest_first=False):
-            if wanted.id_contains in run.id and (wanted.started_since or run.started_at) <= run.started_at:
-                yield run
 
 
 def checked_filter(

@@ -49,6 +49,10 @@ INTENDED = {
         r"setting SystemSettings\.readmodel\.(check_s|flush_alone_s|push_all_max|push_peers|relay_after_s): is gone",
     ],
     "`changes(after=...)` raises `InvalidCursor`": [r"name actorkit\.readmodel:Changes: .*"],
+    "`WorkflowSettings.keys_by_arguments` is gone": [
+        r"setting SystemSettings\.workflows\.keys_by_arguments: is gone",
+    ],
+    "`newest_first` is gone": [_parameters(r"ActorSystem\.runs|RunListing", "newest_first")],
     "`actorkit runs --older` is gone": [r"cli actorkit runs --older: is gone"],
     "`PersistenceSettings.compact_transactions` is gone": [
         r"setting SystemSettings\.persistence\.compact_transactions: is gone"

@@ -26,12 +26,11 @@ from actorkit.queries.entities import count_entities, find_entities, read_timeli
 from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import count_runs, matching_runs
+from actorkit.queries.runs import count_runs
 from actorkit.readmodel import at_least
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool
 from actorkit.workflow.storage.entity import RunEntity
-from actorkit.workflow.storage.listing import RunFilter
 from actorkit.workflow.storage.pause_list import paused_workflows
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.support.waiting import until
@@ -94,7 +93,7 @@ async def each_worker_serves_the_pool(model: Model, real: Deployment) -> None:
 
 @eventually
 async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
-    listed = {f"{run.workflow}/{run.id}": run async for run in matching_runs(real.node.system.store, RunFilter())}
+    listed = {f"{run.workflow}/{run.id}": run async for run in real.node.system.runs()}
     phases = {name: _phase_shown(model, name, run.phase) for name, run in listed.items()}
     assert phases == {name: run.phase for name, run in model.journal.runs.items()}
     for name, run in model.journal.runs.items():

@@ -86,7 +86,7 @@ class Sweeper:
         parents, ended = [str(root)], list[bool]()
         while parents:
             parent, after = parents.pop(), None
-            listing = RunListing(store, RunFilter(parent=parent), newest_first=True)
+            listing = RunListing(store, RunFilter(parent=parent))
             while True:
                 page = await listing.page(after=after)
                 listed = {name: run for run in page.runs if (name := f"{run.workflow}/{run.id}") not in seen}

@@ -86,7 +86,7 @@ def test_a_search_gives_what_filtering_every_run_gives(random, index_page, limit
             wanted = RunFilter(
                 attributes=attributes, attribute_value=value, workflow=workflow, phases=phases, id_contains=part
             )
-            listing = RunListing(store, wanted, newest_first=True)
+            listing = RunListing(store, wanted)
             pages = [await listing.page(limit)]
             while pages[-1].next:
                 pages.append(await listing.page(limit, after=pages[-1].next))
@@ -105,7 +105,7 @@ async def test_runs_with_one_start_time_are_listed_once_while_they_move_on(make)
     """temporalio/temporal#578: pages did not break ties between equal times correctly."""
     store = await opened(make())
     await store.append([attributed(ACME, stream=f"w/{n}") for n in range(6)])
-    listing, after, ids = RunListing(store, RunFilter(attributes=ACME), newest_first=True), None, ""
+    listing, after, ids = RunListing(store, RunFilter(attributes=ACME)), None, ""
     for note in (HELD, WAITING, RUNNING):
         page = await listing.page(2, after=after)
         ids, after = ids + "".join(run.id for run in page.runs), page.next

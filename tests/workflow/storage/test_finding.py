@@ -10,8 +10,7 @@ import pytest
 from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
-from actorkit.queries.runs import matching_runs
-from actorkit.workflow.storage.listing import RunFilter
+from actorkit.workflow.storage.listing import RunFilter, RunListing
 from tests.support.waiting import until
 
 
@@ -67,13 +66,12 @@ async def test_runs_are_found_across_workflows_newest_first(system):
     c, a = [run async for run in system.runs(attributes={"customer": 7})]
     assert (c.id, a.id, a.attributes, a.parent, len({a, c})) == ("c", "a", {"customer": "7"}, "", 2)
     assert await ids(system.runs()) == ["c", "for-b", "b", "for-a", "a"]
-    assert await ids(system.runs(find_order)) == ["a", "b"]
-    assert (await system.runs(find_order).page(1)).runs == [a]
-    assert await ids(system.runs(find_order, newest_first=True)) == ["b", "a"]
+    assert await ids(system.runs(find_order)) == ["b", "a"]
+    assert (await system.runs(find_order).page(2)).runs[1] == a
     assert await ids(system.runs(find_order, started_after=a.started_at)) == ["b"]
     assert await ids(system.runs(attributes={"customer": "7"}, started_before=c.started_at)) == ["a"]
     assert await ids(system.runs(phase=[])) == await ids(system.runs(find_order, phase=[])) == []
-    assert await ids(matching_runs(system.store, RunFilter(attribute_value="7"))) == ["c", "a"]
+    assert await ids(RunListing(system.store, RunFilter(attribute_value="7"))) == ["c", "a"]
     for parent in (system.get(find_order, "a"), "find_order/a"):
         (child,) = (await system.runs(parent=parent).page()).runs
         assert (child.id, child.parent, child.attributes) == ("for-a", "find_order/a", {})
@@ -151,8 +149,3 @@ async def test_a_wrong_search_is_named(actor_system):
             system.runs(**filters)
     with pytest.raises(ValueError, match="limit=0"):
         await system.steps("find_order/a", limit=0)
-    await asyncio.gather(*(system.get(find_parcel, id)() for id in "ab"))
-    for order in (True, False):
-        cursor = (await system.runs(find_parcel, newest_first=order).page(1)).next
-        with pytest.raises(ValueError, match="cursor"):
-            await system.runs(find_parcel, newest_first=not order).page(after=cursor)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import warnings
-from base64 import urlsafe_b64decode
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -16,9 +15,8 @@ from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit._util.unix_time import to_unix_us
 from actorkit.cli.main import main
 from actorkit.workflow.storage import listing as run_listing
-from tests.support.waiting import until
 
-pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore:The runs of listed fill several pages")]
+pytestmark = pytest.mark.thorough
 
 
 @dataclass
@@ -42,6 +40,7 @@ async def listed_too(run: Run) -> None:
 
 
 PHASES = {"w0": "waiting", "w1": "waiting", "w/2 é": "waiting", "h": "held", "d0": "done", "d1": "done", "r": "refused"}
+NEWEST_FIRST = list(PHASES)[::-1]
 
 
 async def fill(system):
@@ -68,16 +67,16 @@ async def ids(listing):
     return [run.id async for run in listing]
 
 
-async def test_runs_are_listed_by_phase_step_and_age(system):
+async def test_runs_are_listed_by_phase_step_and_age_newest_first(system):
     waiting = [run async for run in system.runs(listed, phase="waiting")]
     assert [(run.workflow, run.id, run.phase) for run in waiting] == [
-        ("listed", id, "waiting") for id in ("w0", "w1", "w/2 é")
+        ("listed", id, "waiting") for id in ("w/2 é", "w1", "w0")
     ]
     assert timedelta(0) < datetime.now(UTC) - waiting[0].started_at < timedelta(minutes=5)
-    assert await ids(system.runs(listed)) == list(PHASES)
-    assert await ids(system.runs(listed, phase=["refused", "held"])) == ["h", "r"]
+    assert await ids(system.runs(listed)) == NEWEST_FIRST
+    assert await ids(system.runs(listed, phase=["refused", "held"])) == ["r", "h"]
     assert await ids(system.runs(listed, phase="stuck")) == []
-    assert await ids(system.runs(listed, step="signal Approval")) == ["w0", "w1", "w/2 é"]
+    assert await ids(system.runs(listed, step="signal Approval")) == ["w/2 é", "w1", "w0"]
     assert await ids(system.runs(listed, started_before=waiting[1].started_at)) == ["w0"]
 
 
@@ -86,74 +85,44 @@ async def test_pages_of_any_size_give_every_run_once(system):
         pages = [await system.runs(listed).page(limit)]
         while pages[-1].next is not None:
             pages.append(await system.runs(listed).page(limit, after=pages[-1].next))
-        assert [run.id for page in pages for run in page.runs] == list(PHASES)
+        assert [run.id for page in pages for run in page.runs] == NEWEST_FIRST
         assert len(pages) == -(-len(PHASES) // limit)
 
 
 async def test_a_run_that_ends_between_two_pages_hides_no_other(system):
     waiting = system.runs(listed, phase="waiting")
     first = await waiting.page(1)
-    await system.get(listed, "w0").signal(Approval(), about="the spring offer")
-    await system.get(listed, "w0").result()
-    assert [run.id for run in (await waiting.page(after=first.next)).runs] == ["w1", "w/2 é"]
+    await system.get(listed, "w/2 é").signal(Approval(), about="the spring offer")
+    await system.get(listed, "w/2 é").result()
+    assert [run.id for run in (await waiting.page(after=first.next)).runs] == ["w1", "w0"]
 
 
-@workflow(name="listed-moving")
-async def moving(run: Run) -> None:
-    await run.wait(Approval)
+async def test_pages_give_each_run_once_while_runs_move(system):
+    seen = []
+    after = None
+    while after is not None or not seen:
+        page = await system.runs(listed).page(1, after=after)
+        (run,) = page.runs
+        seen.append(run.id)
+        if run.phase == "waiting":
+            await system.get(listed, run.id).terminate()
+        after = page.next
+    assert seen == NEWEST_FIRST
 
 
-async def test_a_run_that_ends_while_a_page_is_read_is_listed_once(system, monkeypatch):
-    for id in "m0", "m1", "m2":
-        await system.get(moving, id).start()
-    waiting = system.runs(moving, phase="waiting")
-    await until(lambda: has_ids(waiting, ["m0", "m1", "m2"]))
-    read_runs = type(system.store).read_runs
-
-    async def end_one_meanwhile(store, workflow, phase, **options):
-        if phase == "held":
-            await system.get(moving, "m0").terminate()
-        return await read_runs(store, workflow, phase, **options)
-
-    monkeypatch.setattr(type(system.store), "read_runs", end_one_meanwhile)
-    assert await ids(system.runs(moving)) == ["m1", "m2", "m0"]
-
-
-@pytest.mark.parametrize(("sorted_max", "order"), [(9, 1), (2, -1)])
-async def test_a_loop_gets_each_run_once_while_runs_move(system, monkeypatch, sorted_max, order):
+async def test_a_loop_gets_each_run_once_while_runs_move(system, monkeypatch):
     monkeypatch.setattr(run_listing, "_PAGE_MAX", 2)
-    monkeypatch.setattr(run_listing, "_SORTED_MAX", sorted_max)
-    warnings.simplefilter("error", UserWarning)
     seen = []
     async for run in system.runs(listed):
         seen.append(run.id)
         if run.phase == "waiting":
             await system.get(listed, run.id).terminate()
-    assert seen == list(PHASES)[::order]
+    assert seen == NEWEST_FIRST
 
 
-async def has_ids(listing, expected):
-    return await ids(listing) == expected
-
-
-async def test_only_pages_between_which_a_run_can_move_cause_a_warning(system):
-    warnings.simplefilter("error", UserWarning)
-    for filters in {}, {"phase": "waiting"}, {"step": "signal Approval"}:
-        with pytest.warns(UserWarning, match="newest_first"):
-            assert (await system.runs(listed, **filters).page(1)).next
-    for filters in (
-        {"newest_first": True},
-        {"phase": ["done", "refused"]},
-        {"phase": "waiting", "step": "signal Approval"},
-    ):
-        assert (await system.runs(listed, **filters).page(1)).next
-    assert (await system.runs(listed).page()).next is None
-
-
-async def test_a_cursor_has_the_format_of_release_0_3_0(system):
-    waiting = system.runs(listed, phase="waiting", step="signal Approval")
-    first = await waiting.page(1)
-    place = ["waiting", "signal Approval", to_unix_us(first.runs[0].started_at), "listed/w0"]
+async def test_a_cursor_has_the_format_of_release_0_9_0(system):
+    first = await system.runs(listed).page(1)
+    place = ["", "", to_unix_us(first.runs[0].started_at), "listed/r"]
     assert json.loads(urlsafe_b64decode(first.next + "==")) == place
 
 
@@ -172,7 +141,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
     for listing, after in [
         *((system.runs(listed), after) for after in ("", "x", "é", "W10", cursor[:-3])),
         (system.runs(listed_too), cursor),
-        (system.runs(listed, phase="done"), cursor),
+        (system.runs(listed), urlsafe_b64encode(b'["done", "", 1, "listed/d0"]').decode()),
     ]:
         with pytest.raises(ValueError, match=r"after=.*cursor"):
             await listing.page(after=after)
@@ -191,18 +160,18 @@ async def test_the_command_line_filters_by_every_phase(tmp_path):
     async with ActorSystem(journal, shards=4) as system:
         await fill(system)
     for phase in ("running", "waiting", "held", "done", "refused", "stuck"):
-        expected = [f"listed/{id}" for id in PHASES if PHASES[id] == phase]
+        expected = [f"listed/{id}" for id in NEWEST_FIRST if PHASES[id] == phase]
         assert await names("--workflow", "listed", "--phase", phase) == expected
-    assert await names("--phase", "held", "--failed") == ["listed/h", "listed/r"]
+    assert await names("--phase", "held", "--failed") == ["listed/r", "listed/h"]
     assert await names("--workflow", "listed-too") == ["listed-too/w0"]
-    assert await names("--older", "1") == []
+    assert await names("--older-than", "1h") == []
     assert {"workflow": "listed", "phase": "done", "runs": 2} in json.loads((await runs("--json")).stdout)
     for arguments in (["--failed"], ["--failed", "--json"]):
         shown = (await runs(*arguments)).stdout
         assert "sold out" in shown
         assert "\x1b" not in shown
     assert ": listed, listed-too" in (await runs("--workflow", "lost")).stderr
-    for arguments in (["--phase", "failed"], ["--older", "nan"], ["--older", "-1"], ["cancel", "listed/"]):
+    for arguments in (["--phase", "failed"], ["--older-than", "nan"], ["--older-than", "-1"], ["cancel", "listed/"]):
         assert (await runs(*arguments)).exit_code == 2
 
 
