@@ -15,7 +15,6 @@ import msgspec
 
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
-from actorkit.logs import get_logger
 from actorkit.persistence.events import added
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, seconds_last
 from actorkit.serialization.encoding import check_size
@@ -26,8 +25,6 @@ from actorkit.workflow.run_context import digest_of
 
 P = ParamSpec("P")
 Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
-
-_log = get_logger("actorkit.schedules")
 
 _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
@@ -63,7 +60,8 @@ class Cron:
     """The times at which a schedule starts runs: `Cron("30 2 * * *", "Europe/Berlin").runs(report, "eu")`.
 
     Raises:
-        ConfigurationError: The expression, the zone or a policy is invalid, or the expression never matches.
+        ConfigurationError: The expression, the zone or a policy is invalid, or the expression is ambiguous or never
+            matches.
     """
 
     expression: str
@@ -107,7 +105,7 @@ class Cron:
         line = read_line(self.expression)
         remedy = seconds_last(line.expression)
         if remedy:
-            _log.warning("schedule.ambiguous_expression", expression=line.expression, hint=remedy)
+            raise ConfigurationError(f"The cron expression {line.expression!r} has two meanings. {remedy}")
         if line.zone and self.zone is not _DEFAULT_ZONE and self.zone != line.zone:
             raise ConfigurationError(
                 f"The cron expression {line.expression!r} names the zone {line.zone!r:.60}, but zone= is "

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import warnings
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
-from types import CodeType, NoneType
+from types import NoneType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -35,7 +34,6 @@ from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.function.execution import current_execution
-from actorkit.workflow.function.factories import Declared
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
@@ -51,7 +49,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_RUN_NAMES: Final = ("run", "ctx", "context", "wf", "workflow", "self")
+_RUN_NAMES: Final = ("", "run", "ctx", "wf", "self")
 
 _KEEP_MIN: Final = timedelta(seconds=1)
 
@@ -65,31 +63,23 @@ def check_keep(function: Callable[..., Any], keep: object) -> None:
         )
 
 
-def _missing_run(function: Callable[..., Any], signature: Signature) -> str:
-    """Return the advice for a function that has no parameter for the run, or declares it as data. Otherwise ""."""
+def _check_takes_run(function: Callable[..., Any], signature: Signature) -> None:
+    """Raise ``DeclarationError`` if a function has no parameter for the run, or declares it as data."""
     if hasattr(function, "__wrapped__") or not inspect.isfunction(function):
-        return ""  # A decorator may pass something else in the run's place.
+        return  # A decorator may pass something else in the run's place.
     first = next(iter(inspect.signature(function).parameters.values()), None)
     if first is None or first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD):
         found = "it has no positional parameter"
-    elif first.kind is first.VAR_POSITIONAL or first.name in _RUN_NAMES or first.name.startswith("_"):
-        return ""  # This parameter is meant for the run, so a wrong annotation does no harm.
+    elif first.kind is first.VAR_POSITIONAL or first.name.lstrip("_") in _RUN_NAMES:
+        return  # This parameter is meant for the run, so a wrong annotation does no harm.
     elif _is_data(signature.hints.get(first.name, Run)):
         found = f"its first parameter {first.name!r} is declared as data"
     else:
-        return ""
-    return (
+        return
+    raise DeclarationError(
         f"The workflow {function.__qualname__} must take a Run first, but {found}. Declare it as "
         f"`async def {function.__name__}(run: Run, ...)`. Callers do not pass the run."
     )
-
-
-def _warn(text: str, code: CodeType) -> None:
-    try:
-        warnings.warn_explicit(text, UserWarning, code.co_filename, code.co_firstlineno)
-    except UserWarning as warning:
-        # Only the annotation may be wrong, so the module must load even where warnings are errors.
-        warnings.showwarning(warning, UserWarning, code.co_filename, code.co_firstlineno)
 
 
 def _is_data(declared: Any) -> bool:
@@ -138,15 +128,11 @@ class Workflow(Generic[P, R]):
             )
         check_keep(function, keep)
         self.function = function
-        self.declared_as = Declared(function)
-        """What the function had captured at its declaration. Internal."""
         self.keep = keep
         self.name = name or function.__name__
         self.version = version
         self.signature = self._signature()
-        self._missing_run = _missing_run(function, self.signature)
-        if self._missing_run:
-            _warn(self._missing_run, function.__code__)
+        _check_takes_run(function, self.signature)
         self.__doc__ = function.__doc__
         posted = PostedCommands(self.name, function, self.signature, self.beginning)
         self.runs: type[RunEntity] = type(
@@ -162,12 +148,7 @@ class Workflow(Generic[P, R]):
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
         """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""
-        try:
-            bound = self.signature.bind(args, kwargs)
-        except TypeError as error:
-            if self._missing_run and type(error) is TypeError:
-                raise TypeError(f"{error} {self._missing_run}") from error.__cause__
-            raise
+        bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode_sent(bound)
         if PREFIX in arguments:
             arguments = stored_arguments(marked_arguments(arguments))
@@ -192,12 +173,7 @@ class Workflow(Generic[P, R]):
         """
         bound = self.signature.decode_sent(arguments, digest)
         invoke = self.signature.taking_bound(self.function)
-        try:
-            return cast("Coroutine[Any, Any, R]", invoke(run, *bound))
-        except TypeError as error:
-            if self._missing_run:
-                raise TypeError(self._missing_run) from error
-            raise
+        return cast("Coroutine[Any, Any, R]", invoke(run, *bound))
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
@@ -250,8 +226,8 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep:
         A `Workflow`, or a decorator that returns one.
 
     Raises:
-        DeclarationError: The function is not async, its signature cannot be serialized, or `version` or `keep` is
-            invalid.
+        DeclarationError: The function is not async or takes no `Run` first, its signature cannot be serialized, or
+            `version` or `keep` is invalid.
     """
     make: Any = partial(Workflow, name=name, version=version, keep=keep)
     return make if function is None else make(function)

@@ -7,7 +7,6 @@ from itertools import islice
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from structlog.testing import capture_logs
 
 from actorkit import Cron
 from actorkit.errors import ConfigurationError
@@ -64,7 +63,7 @@ def test_a_line_is_translated(line, ours):
     assert Cron(line).expression == ours
 
 
-@pytest.mark.parametrize("line", ["0 9 * * mon-fri", "@Daily", "0 0/5 * * * 1", "0 9 * * 0-7/2"])
+@pytest.mark.parametrize("line", ["0 9 * * mon-fri", "@Daily", "0 0/5 * * * MON", "0 9 * * 0-7/2"])
 def test_a_line_in_our_spelling_stays_as_it_is(line):
     assert Cron(line).expression == line
 
@@ -150,16 +149,15 @@ def test_any_line_is_refused_or_has_a_translation_that_reads_as_itself(fields):
         ("* * * * * */10", ["* * * * * SUN", "*/10 * * * * *"]),
     ],
 )
-def test_seconds_in_the_last_field_are_reported_with_both_readings(line, readings):
-    with capture_logs() as logs:
-        assert Cron(line).expression in line
-        for reading in readings:
-            assert repr(Cron(reading).expression) in logs[0]["hint"]
-    assert [each["event"] for each in logs] == ["schedule.ambiguous_expression"]
+def test_seconds_in_the_last_field_are_refused_with_both_readings(line, readings):
+    with pytest.raises(ConfigurationError) as raised:
+        Cron(line)
+    for reading in readings:
+        assert repr(Cron(reading).expression) in str(raised.value)
 
 
-def test_a_numbered_day_in_the_sixth_field_is_reported():
-    with capture_logs() as logs:
-        for line in ("0 0 9 * * 1-5", "0 0 9 * * MON-FRI", "0 30 9 * * 1-5"):
-            assert Cron(line).expression == line
-    assert [each["expression"] for each in logs] == ["0 0 9 * * 1-5"]
+def test_a_numbered_day_in_the_sixth_field_is_refused_only_if_the_line_has_another_meaning():
+    for line in ("0 0 9 * * MON-FRI", "0 30 9 * * 1-5"):
+        assert Cron(line).expression == line
+    with pytest.raises(ConfigurationError, match="MON-FRI"):
+        Cron("0 0 9 * * 1-5")

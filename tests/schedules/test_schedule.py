@@ -4,6 +4,7 @@ import asyncio
 import re
 from datetime import datetime
 
+import msgspec
 import pytest
 
 from actorkit import Cron, Rejected, Run, Schedule, context, workflow, workflow_named
@@ -22,6 +23,15 @@ async def test_each_tick_starts_a_run_named_after_it(actor_system):
     status = await read_schedule(system.store, "s")
     assert (status.started, status.last_run, status.last_run_phase) == (3, f"sched_job/{id}", "done")
     assert status.next_tick == (await schedule.status()).next_tick == now().replace(hour=4, second=0, microsecond=0)
+
+
+async def test_a_stored_plan_whose_expression_is_now_refused_keeps_its_ticks(actor_system):
+    system = await actor_system()
+    plan = msgspec.structs.replace(Cron("@daily").runs(sched_job), expression="30 2 * * * 0")
+    await system.get(Schedule, "s").set(plan)
+    system = await restarted(actor_system, system)
+    status = await system.get(Schedule, "s").status()
+    assert status.next_tick == next(Cron("30 2 * * * SUN").ticks(after=now()))
 
 
 @pytest.mark.parametrize(

@@ -4,14 +4,14 @@ import asyncio
 import gc
 import io
 import weakref
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from uuid import UUID
 
 import httpx
+import msgspec
 import pytest
-from structlog.testing import capture_logs
 
 from actorkit import Run, step, workflow
 from actorkit.errors import DeclarationError
@@ -110,70 +110,60 @@ def sender(client):
 
 
 @pytest.mark.parametrize(
-    "make", [Client, lambda key: Client(key).send, lambda key: {key: 1}, lambda key: partial(print, key), http_client]
+    "make",
+    [
+        Client,
+        http_client,
+        lambda key: Client(key).send,
+        lambda key: partial(Client.send, Client(key)),
+        lambda key: (key, []),
+        lambda _: io.StringIO(),
+    ],
 )
-async def test_a_workflow_with_another_tenants_client_is_refused(actor_system, make):
+async def test_a_workflow_with_another_object_is_refused_even_if_that_looks_alike(actor_system, make):
     gc.collect()
     system = await actor_system()
-    await system.get(sender(make("north")), "1")()
-    await system.get(sender(make("north")), "2")()
+    first = make("secret")
+    await system.get(sender(first), "1")()
+    await system.get(sender(first), "2")()
     with pytest.raises(DeclarationError, match=r"factory-tenants.*send\.client") as raised:
-        system.get(sender(make("south")), "3")
-    assert "south" not in str(raised.value)
+        system.get(sender(make("secret")), "3")
+    assert "secret" not in str(raised.value)
+
+
+@dataclass(frozen=True)
+class Region:
+    number: int
+
+
+class RegionStruct(msgspec.Struct, frozen=True):
+    number: int
 
 
 @pytest.mark.parametrize(
     "make",
     [
-        int,
         float,
+        Region,
+        RegionStruct,
         lambda number: datetime.fromtimestamp(number, UTC),
-        lambda number: f"session-{UUID(int=number)}",
-        lambda number: [None, io.StringIO()][number],
-        lambda number: [object()] * number,
-        lambda number: dict.fromkeys(["ab", "ba"][number]),
-        lambda _: io.StringIO(),
-        lambda _: ThreadPoolExecutor(),
-        lambda _: [list(range(1000)) for _ in range(20)],
+        lambda number: ("session", UUID(int=number)),
+        lambda number: frozenset({number}),
+        lambda number: partial(print, number),
     ],
 )
-async def test_an_equivalent_client_is_reported_and_hides_no_other_tenant(actor_system, make):
-    def notify(tenant, number):
-        client = Client(tenant)
-        client.state = make(number)
-        return sender(client)
-
+async def test_a_factory_may_be_called_for_each_request_with_equal_immutable_values(actor_system, make):
     gc.collect()
-    system = await actor_system()
-    with capture_logs() as logs:
-        for number in range(2):
-            await system.get(notify("north", number), str(number))()
-    assert [each["event"] for each in logs].count("workflow.declared_again") == 1
-    with pytest.raises(DeclarationError, match="headers"):
-        system.get(notify("south", 1), "2")
-
-
-def with_a_client(name):
-    client, cache = object(), {}
-
-    @workflow(name=name)
-    async def fetch(run: Run) -> bool:
-        return cache.setdefault("client", client) is client
-
-    return fetch
-
-
-async def test_a_factory_may_be_called_for_each_request(actor_system):
     system = await actor_system()
     made = weakref.WeakSet()
-    with capture_logs() as logs:
-        for number in range(5):
-            made.add(fetch := with_a_client("factory-per-request"))
-            assert await system.get(fetch, str(number))()
-    assert [each["event"] for each in logs].count("workflow.declared_again") == 1
-    del fetch
+    for id in "abc":
+        made.add(notify := sender(make(1)))
+        await system.get(notify, id)()
+    del notify
     gc.collect()
     assert len(made) == 1
+    with pytest.raises(DeclarationError, match=r"send\.client"):
+        system.get(sender(make(2)), "d")
 
 
 async def test_another_workflow_may_describe_the_calls_of_the_one_that_the_node_was_given(actor_system):

@@ -1,7 +1,6 @@
-"""The mistakes of a first workflow get a warning or an error that names the remedy."""
+"""The mistakes of a first workflow get an error that names the remedy."""
 
 import asyncio
-import warnings
 from dataclasses import dataclass
 from functools import wraps
 from typing import Annotated, Any, Protocol, TypeVar
@@ -11,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, State, StateActor, command, step, workflow
-from actorkit.errors import HandlerFailed, RunCancelled
+from actorkit.errors import DeclarationError, HandlerFailed, RunCancelled
 
 
 @dataclass
@@ -40,32 +39,13 @@ def declared_with(annotation):
 
 
 @pytest.mark.parametrize("annotation", [int, "str", int | None, list[Any], dict, UUID, Order, Annotated[int, "id"]])
-def test_a_first_parameter_that_is_data_gets_a_warning(annotation):
-    with pytest.warns(UserWarning, match=r"'first'.*async def ship\(run: Run") as caught:
+def test_a_first_parameter_that_is_data_is_refused(annotation):
+    with pytest.raises(DeclarationError, match=r"'first'.*async def ship\(run: Run"):
         workflow(declared_with(annotation))
-    assert caught[0].filename == __file__
 
 
-async def test_a_wrong_annotation_of_the_run_does_no_harm_even_where_warnings_are_errors(actor_system):
-    with warnings.catch_warnings(record=True, action="error") as shown:
-
-        @workflow
-        async def ship(job: dict, parcels: int) -> str:
-            return job.id * parcels
-
-    assert len(shown) == 1
-    system = await actor_system()
-    assert await system.get(ship, "a")(2) == "aa"
-
-
-async def test_a_call_that_passes_the_first_parameter_names_the_run(actor_system):
-    with pytest.warns(UserWarning, match="must take a Run first"):
-        ship = workflow(declared_with(int))
-    system = await actor_system()
-    with pytest.raises(TypeError, match=r"at most 1 positional.*must take a Run first"):
-        await system.get(ship, "a")(17, 2)
-    with pytest.raises(TypeError, match="must take a Run first"):
-        await system.get(ship, "a")(first=17)
+async def with_a_default(context: str, name: str = "guest") -> str:
+    return f"{name} {context}"
 
 
 async def without_parameters() -> None:
@@ -76,16 +56,10 @@ async def with_a_keyword(*, order: int = 0) -> None:
     pass
 
 
-@pytest.mark.parametrize("function", [without_parameters, with_a_keyword])
-async def test_a_function_without_a_place_for_the_run_is_declared_and_its_runs_are_held(actor_system, function):
-    with pytest.warns(UserWarning, match="must take a Run first"):
-        ship = workflow(function)
-    system = await actor_system()
-    await system.get(ship, "a").start()
-    await asyncio.sleep(60)
-    status = await system.get(ship, "a").status()
-    assert status.phase == "held"
-    assert "must take a Run first" in status.why
+@pytest.mark.parametrize("function", [without_parameters, with_a_keyword, with_a_default])
+def test_a_function_without_a_place_for_the_run_is_refused(function):
+    with pytest.raises(DeclarationError, match="must take a Run first"):
+        workflow(function)
 
 
 @pytest.mark.parametrize(
@@ -202,11 +176,9 @@ async def test_a_rejected_group_with_undo_none_has_no_skipped_compensation(actor
         await run.do(book(), undo=None)
 
     system = await actor_system()
-    with capture_logs() as lines:
-        with pytest.raises(Rejected, match="sold out"):
-            await system.get(sell, "a")()
-        await asyncio.sleep(1)
-    assert "workflow.compensation_skipped" not in [line["event"] for line in lines]
+    with pytest.raises(Rejected, match="sold out"):
+        await system.get(sell, "a")()
+    assert (await system.get(sell, "a").status()).phase == "refused"
 
 
 async def test_the_messages_about_an_own_exception_name_rejected(actor_system):
