@@ -31,7 +31,7 @@ R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
 unsent_watcher: Final[ContextVar[Any]] = ContextVar("actorkit_unsent_watcher", default=None)
-"""In the code of a sharded actor, this is ``sharded.turn.watch_unsent``."""
+"""``sharded.turn.watch_unsent`` in a sharded actor, and ``DroppedCalls.watch`` in a workflow function or a step."""
 
 _CALLER: Final = 1 if is_compiled() else 2
 """The ``stacklevel`` that names a function's caller. A compiled function has no frame."""

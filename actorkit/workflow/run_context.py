@@ -36,6 +36,7 @@ from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
+from actorkit.workflow.attempt.dropped_calls import tracked, tracks_calls
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.scope import publisher
 from actorkit.workflow.attempt.work import Step, Wait
@@ -176,8 +177,9 @@ class Run:
         Returns:
             A coroutine for the step's result.
         """
-        return self._execution.do(call, undo)
+        return tracked("Run.do", self._execution.do(call, undo), call, undo)
 
+    @tracks_calls
     async def step(
         self,
         name: str,
@@ -238,6 +240,7 @@ class Run:
     async def wait(self, signal: TypeForm[T], *, about: object = None) -> T: ...
     @overload
     async def wait(self, signal: UnionType, *, about: object = None) -> Any: ...
+    @tracks_calls
     async def wait(self, signal: Any, *, about: object = None) -> Any:
         """Wait for a signal that was or will be sent with `RunReference.signal`.
 
@@ -318,7 +321,8 @@ class Run:
         workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited. Otherwise the run
         is held.
 
-        `run.id` stays, so a child named after it is the earlier round's child. Name a new child with `run.new_id()`.
+        `run.id` stays, so name each round's children with `run.new_id()`. Starting a finished child of an earlier round
+        holds the run.
 
         Args:
             workflow: The workflow that is running.

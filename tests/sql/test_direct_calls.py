@@ -17,15 +17,16 @@ def drop_a_call(_):
     sql_send_receipt()
 
 
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-async def test_a_step_that_drops_the_call_of_another_step_commits_only_once_it_is_fixed(blocking):
-    blocking.script = [drop_a_call]
-    async with blocking.system() as system:
-        job = system.get(blocking.step(), "r")
+async def test_a_step_that_drops_the_call_of_another_step_commits_only_once_it_is_fixed(shop):
+    shop.script = [drop_a_call]
+    async with shop.system() as system:
+        job = system.get(shop.step(), "r")
         await job.start(5)
         assert "sql_send_receipt" in await held(job)
-        assert blocking.payments == []
+        assert shop.payments == []
         await job.resume()
         assert await job.result() == 5
-    assert blocking.payments == [5]
+    assert shop.payments == [5]
     gc.collect()

@@ -60,3 +60,28 @@ def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     assert play(released, tmp_path, "start", "changed_rules.py") == [["2.66", "cancelled"], ["waiting"] * 4]
     [key], _ = play(PROJECT, tmp_path, "continue", "changed_rules.py")
     assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
+
+
+@pytest.mark.cpu_max_s(12)
+def test_open_runs_of_0_9_0_finish_as_they_would_have(tmp_path):
+    released = unpack_release("0.9.0", tmp_path / "0.9.0")
+    effects, phases = play(released, tmp_path, "start", "stricter_rules.py")
+    assert effects == ["billed"]
+    assert set(phases.values()) == {"waiting"}
+    effects, phases = play(PROJECT, tmp_path, "finish", "stricter_rules.py")
+    assert effects == ["shipped", "went on"]
+    assert phases == {"drops": "done", "reuses": "done", "splits": "refused", "abandons": "done"}
+
+
+@pytest.mark.cpu_max_s(12)
+def test_a_node_of_0_9_0_treats_a_new_run_as_its_own_or_holds_it_for_a_new_node(tmp_path):
+    released = unpack_release("0.9.0", tmp_path / "0.9.0")
+    effects, phases = play(PROJECT, tmp_path, "start", "stricter_rules.py")
+    assert effects == ["billed"]
+    assert phases == {"drops": "held", "reuses": "waiting", "splits": "waiting", "abandons": "waiting"}
+    effects, phases = play(released, tmp_path, "finish", "stricter_rules.py")
+    assert effects == ["shipped"]
+    assert phases == {"drops": "done", "reuses": "done", "splits": "refused", "abandons": "held"}
+    effects, phases = play(PROJECT, tmp_path, "finish", "stricter_rules.py")
+    assert effects == ["went on"]
+    assert phases["abandons"] == "done"

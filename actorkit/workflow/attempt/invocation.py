@@ -12,6 +12,7 @@ from actorkit._util.clock import Clock
 from actorkit.call_context import ambient
 from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import Trace
+from actorkit.persistence.calls import unsent_watcher
 from actorkit.workflow.attempt.dependencies import Dependencies, step_dependencies
 from actorkit.workflow.attempt.django_connections import recover_django
 from actorkit.workflow.attempt.hooks import await_with_hooks, hooks
@@ -52,6 +53,7 @@ async def invoke(
     current_attempt.set(attempt)
     step_dependencies.set(services.dependencies)
     step_threads.set(services.threads)
+    unsent_watcher.set(attempt.dropped.watch if attempt.watches_calls else None)
     limit = attempt.limit
     if limit is not None:
         limit.start()
@@ -65,6 +67,9 @@ async def invoke(
         if isinstance(error, Exception) and work.slot == "task" and not isinstance(services.loop, BareLoop):
             await recover_django(error)
         rejection = rejection_in(error)
+        if rejection is not None:
+            attempt.dropped.note_error()
+            attempt.dropped.check_step(attempt.step)
         if rejection is not None and rejection is not error:
             attempt.is_rejected_in_group = work.transaction is None
             raise rejection from rejection.__cause__
@@ -77,4 +82,5 @@ async def invoke(
     if limit is not None and limit.exceeded:
         # The function has swallowed its cancellation, so its result may be partial.
         raise TimeoutError(limit.exceeded)
+    attempt.dropped.check_step(attempt.step)
     return result

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from actorkit.workflow.attempt.dropped_calls import DroppedInStep
 from actorkit.workflow.attempt.time_limit import TimeLimit
 
 
@@ -30,6 +31,7 @@ class Attempt:
     __slots__ = (
         "claim",
         "digests",
+        "dropped",
         "has_checked_result",
         "is_cancelled",
         "is_rejected_in_group",
@@ -41,6 +43,7 @@ class Attempt:
         "run",
         "step",
         "take_back_parts",
+        "watches_calls",
     )
 
     def __init__(self, run: str, step: str, number: int, take_back_parts: Callable[[], None]) -> None:
@@ -54,6 +57,9 @@ class Attempt:
         self.claim: Claim | None = None
         self.digests: Callable[[], Iterable[bytes]] = tuple
         """With a ``claim``, returns the hash of the step's arguments, and then the hashes that they may have had."""
+        self.dropped = DroppedInStep()
+        self.watches_calls = True
+        """False if the run is known to have replay rules before 6, which let a step drop a call."""
         self.has_checked_result = False
         """True once the step's SQL transaction has validated and stored the result."""
         self.is_rejected_in_group = False

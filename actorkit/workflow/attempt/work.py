@@ -151,6 +151,7 @@ class Step(Generic[T]):
         "reason",
         "reply",
         "scopes",
+        "starts_child",
         "trace",
         "value",
         "work",
@@ -202,6 +203,8 @@ class Step(Generic[T]):
         self.compensates = compensating.get()
         self.reason = run_rejection.get() if self.compensates else b""
         """The encoded result of ``compensation_reason()`` in this step, or empty for ``None``."""
+        self.starts_child = False
+        """True if the step only starts a child run, in a run of replay rules 6 or later."""
         self.only_if_own = False
         """True if the step cancels a child run only if this run has started it."""
         self.in_handler = False

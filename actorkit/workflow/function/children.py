@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from asyncio import CancelledError
+from asyncio import CancelledError, Future, current_task
+from functools import partial
 from typing import Any, Protocol, cast
 
 from actorkit.errors import Rejected
@@ -26,6 +27,9 @@ class Parent(CallTarget, Protocol):
     started: dict[PersistenceId, Step[Any]]
     is_closed: bool
     is_forked: bool
+
+    @property
+    def has_ended(self) -> bool: ...
 
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]: ...
 
@@ -70,6 +74,27 @@ class Child:
                 execution.loop.clean_up(self._wind_up(started))
             raise
         return self.result()
+
+    def cancel_if_abandoned(self, start: Step[Any]) -> None:
+        """Cancel the child if the parent stops waiting for ``start``, because the parent then never learns of it."""
+        task = current_task()
+        is_shielded = task is not None and task.get_coro() is start.work
+        start.future.add_done_callback(partial(self._start_ended, start, is_shielded))
+
+    def _start_ended(self, start: Step[Any], is_shielded: bool, future: Future[Any]) -> None:
+        if not future.cancelled():
+            return
+        if is_shielded and self._execution.has_ended:
+            # The function's end cancels all tasks, also that of ``asyncio.shield``.
+            return
+        # The cancelled task runs first, and may take charge of the child in ``wait``.
+        self._execution.loop.call_soon(self._wind_up_unless_needed, start)
+
+    def _wind_up_unless_needed(self, start: Step[Any]) -> None:
+        """Leave a start alone that ``wait`` or a compensation needs."""
+        if not start.is_needed and not self._execution.is_closed:
+            start.is_needed = True
+            self._execution.loop.clean_up(self._wind_up(start))
 
     async def _wind_up(self, started: Step[Any] | None) -> None:
         if started is not None:

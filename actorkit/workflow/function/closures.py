@@ -10,6 +10,7 @@ from typing import Any
 
 from actorkit.errors import DeclarationError
 from actorkit.logs import get_logger
+from actorkit.persistence.calls import unsent_watcher
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.attempt.retries import Retry
@@ -42,7 +43,8 @@ def closure_call(
 async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> Any:
     # Each attempt has its own task, so these values end with the attempt.
     for variable, value in context.items():
-        variable.set(value)
+        if variable is not unsent_watcher:
+            variable.set(value)
     return await function()
 
 

@@ -95,6 +95,8 @@ class Compensation:
             return None
         if self._call is not None:
             return self._call
+        if step.is_half_done:
+            raise StepFailed("a task of its TaskGroup was rejected, and the other tasks may have had an effect")
         if child is None and outcome.rejection:
             raise StepFailed("it has failed as often as it may, and may have happened all the same")
         return cast("Coroutine[Any, Any, object]", self.by(step.value if child is None else child.result()))
@@ -119,18 +121,6 @@ class Compensations:
         """The compensations that were called, as pairs of the step's key and the compensation's name."""
         self.not_compensated: list[tuple[str, str]] = []
         """The compensations that were rejected, as pairs of the step's key and the reason."""
-        self.from_groups: tuple[str, ...] = ()
-        """The keys of the steps that were rejected in an exception group."""
-
-    def rejected_in_group(self, step: Step[Any], rules: int) -> None:
-        """Take note of a step whose other tasks may have had an effect. It has no result for a compensation."""
-        step.is_half_done = rules > 4 and not step.is_needed
-        if step.key in self.pending:
-            self.from_groups += (step.key,)
-
-    def skipped(self) -> list[str]:
-        """Return the keys among ``from_groups`` whose compensation was not called."""
-        return [key for key in self.from_groups if key not in dict(self.called)]
 
     def begun(self, compensation: Compensation, step: Step[Any]) -> None:
         """Bind a compensation to its step."""

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-RULES: Final = 5
+RULES: Final = 6
 """The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
 
 1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
@@ -14,7 +14,10 @@ RULES: Final = 5
 4. A cancellation waits for the cleanup after an earlier one. A signal that came in time beats a deadline that had
    passed when its wait began. The function computes in the node's ``decimal`` context.
 5. A run that fails compensates a step that was rejected in an exception group. The condition of a ``while`` loop is no
-   cleanup. A node of 0.8.0 can take such a run over, and lowers its rules to 4.
+   cleanup.
+6. An abandoned start cancels its child. A dropped call, or the start of a finished child of an earlier round, holds the
+   run. A step that was rejected in an exception group makes a failing run stuck if its compensation takes a result.
+   A node of 0.9.0 can take such a run over, and lowers its rules to 5. It holds a run that has cancelled such a child.
 """
 COMMON_RULES: Final = 3
 """The rules of releases 0.3.0 to 0.7.0. ``Began`` stores later ones in a field of their own."""

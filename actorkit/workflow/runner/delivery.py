@@ -156,14 +156,6 @@ class Delivery:
             hint = "The function has ended while its tasks awaited these steps. Await the tasks, or cancel them."
             _log.warning("workflow.steps_cut_off", run=execution.name, steps=listed(keys), hint=hint)
 
-    def log_skipped_compensations(self, execution: FunctionExecution) -> None:
-        if keys := execution.compensations.skipped():
-            why = (
-                "A task of each of these steps was rejected, and the run has ended without their undo=. Check whether "
-                "the effects of their other tasks should stay."
-            )
-            _log.warning("workflow.compensation_skipped", run=execution.name, steps=listed(keys), why=why)
-
     def log_unreceived(self) -> None:
         # Leave out the grants of limits. Their names have brackets, which no class name has.
         names = sorted({signal.name for signal in self.signals.pending if signal.name.isidentifier()})

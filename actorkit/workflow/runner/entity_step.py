@@ -74,6 +74,9 @@ class EntityStep(OpenStep):
         else:
             answer.add_done_callback(partial(dispatcher.proceed_after, self._answered))
 
+    def take_reply(self, reply: Any) -> None:
+        self.dispatcher.finish(self, self.step.reply.encode(reply))
+
     def _answered(self, answer: asyncio.Future[Any]) -> bool:
         """Take the reply to the call. Return True if the run must proceed."""
         dispatcher = self.dispatcher
@@ -82,7 +85,7 @@ class EntityStep(OpenStep):
         if self.is_stopped:
             return dispatcher.is_paused
         if error is None:
-            dispatcher.finish(self, self.step.reply.encode(answer.result()))
+            self.take_reply(answer.result())
         elif isinstance(error, IdempotencyKeyReused):
             why = f"Non-determinism: {self.step.key} is called with other arguments than before. {error}"
             dispatcher.hold(self, why, error_text(error))

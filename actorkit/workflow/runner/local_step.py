@@ -234,6 +234,8 @@ class LocalStep(TaskStep):
             stream, step.name, self.attempt, partial(dispatcher.channels.take_back, step.key)
         )
         attempt.progress, attempt.reason = self.progress, step.reason
+        began = dispatcher.saver.began
+        attempt.watches_calls = began is not None and began.replay_rules > 5
         if work.transaction is not None:
             attempt.claim = prepare_claim(self)
         if work.timeout_s is not None:

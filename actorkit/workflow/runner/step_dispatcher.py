@@ -28,6 +28,7 @@ from actorkit.workflow.model.texts import storable
 from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.child_cancel import ChildCancel
+from actorkit.workflow.runner.child_start import ChildStart
 from actorkit.workflow.runner.entity_step import EntityStep
 from actorkit.workflow.runner.late_steps import waits_for_turn
 from actorkit.workflow.runner.local_step import LocalStep
@@ -315,6 +316,8 @@ class StepDispatcher:
         pending: OpenStep
         if step.only_if_own:
             pending = ChildCancel(self, step)
+        elif step.starts_child:
+            pending = ChildStart(self, step)
         elif not isinstance(work, FunctionCall):
             pending = EntityStep(self, step) if isinstance(work, Call) else RunWait(self, step)
         elif work.on is None or not self.services.workers.uses_workers(work.on.pool):

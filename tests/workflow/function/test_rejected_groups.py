@@ -4,7 +4,6 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, Worker, Workers, step, workflow
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings, slow, take_back
@@ -89,10 +88,6 @@ async def test_a_plain_rejection_is_not_compensated(actor_system):
     assert effects == ["paid", "refunded"]
 
 
-def skipped(logs):
-    return [each["steps"] for each in logs if each["event"] == "workflow.compensation_skipped"]
-
-
 @workflow
 async def group_offer(run: Run, end: str) -> None:
     with suppress(HotelFull):
@@ -109,44 +104,50 @@ async def group_offer(run: Run, end: str) -> None:
 
 
 @pytest.mark.parametrize("end", ["return", "commit"])
-async def test_a_run_that_catches_the_rejection_and_succeeds_keeps_its_bookings_and_warns(actor_system, end):
-    with capture_logs() as logs:
-        await (await actor_system()).get(group_offer, "t")(end)
-        await asyncio.sleep(1)
+async def test_a_run_that_catches_the_rejection_and_succeeds_keeps_its_bookings(actor_system, end):
+    await (await actor_system()).get(group_offer, "t")(end)
     assert effects == ["flight", "other hotel"]
-    assert skipped(logs) == ["group_on_node#1"]
 
 
-async def test_a_run_that_catches_the_rejection_and_starts_again_keeps_its_bookings_and_warns(actor_system):
-    with capture_logs() as logs:
-        await (await actor_system()).get(group_offer, "t").start("again")
-        await asyncio.sleep(60)
+async def test_a_run_that_catches_the_rejection_and_starts_again_keeps_its_bookings(actor_system):
+    run = (await actor_system()).get(group_offer, "t")
+    await run.start("again")
+    await reaches(run, "waiting")
     assert effects == ["flight", "other hotel"] * 2
-    assert skipped(logs) == ["group_on_node#1"]
 
 
 @pytest.mark.parametrize("end", ["reject", "rest"])
 async def test_a_run_that_catches_the_rejection_and_fails_later_compensates_the_step(actor_system, end):
     run = (await actor_system()).get(group_offer, "t")
-    with capture_logs() as logs:
-        await run.start(end)
-        if end == "rest":
-            await asyncio.sleep(60)
-            await run.cancel()
-        await reaches(run, "refused")
+    await run.start(end)
+    if end == "rest":
+        await reaches(run, "waiting")
+        await run.cancel()
+    await reaches(run, "refused")
     assert effects == ["flight", "other hotel", "not trip", "not trip"]
-    assert skipped(logs) == []
 
 
 @workflow
-async def group_by_result(run: Run) -> None:
-    await run.do(group_on_node(), undo=take_back)
+async def group_by_result(run: Run, goes_on: bool) -> None:
+    await run.do(act("paid"), undo=take_back)
+    try:
+        await run.do(group_on_node(), undo=take_back)
+    except HotelFull:
+        if not goes_on:
+            raise
 
 
-async def test_a_compensation_that_needs_the_result_is_skipped_with_a_warning(actor_system):
+async def test_a_compensation_that_needs_the_result_leaves_the_run_stuck(actor_system):
     run = (await actor_system()).get(group_by_result, "t")
-    with capture_logs() as logs:
-        await run.start()
-        await asyncio.sleep(60)
-    assert (await run.status()).phase == "refused"
-    assert skipped(logs) == ["group_on_node#1"]
+    with pytest.raises(Rejected):
+        await run(False)
+    status = await run.status()
+    assert status.phase == "stuck"
+    assert "group_on_node#1" in status.why
+    assert effects == ["paid", "flight", "not paid"]
+
+
+async def test_a_run_that_handles_the_rejection_needs_no_result_for_the_compensation(actor_system):
+    run = (await actor_system()).get(group_by_result, "t")
+    await run(True)
+    assert (await run.status()).phase == "done"

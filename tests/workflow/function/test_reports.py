@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, step, workflow
-from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, slow
+from tests.workflow.kit import act, assert_names, no_effects, reaches, restarted, slow
 
 __all__ = ["no_effects"]
 pytestmark = pytest.mark.each_python
@@ -132,27 +132,6 @@ async def test_a_return_names_the_steps_that_it_cuts_off(actor_system, logged, e
         await (await actor_system()).get(order, "r")(ending)
     await asyncio.sleep(1)
     assert [line["steps"] for line in logged("steps_cut_off")] == ["slow#1"] * named
-
-
-@workflow(name="reports-poll")
-async def poll(run: Run) -> None:
-    await act("polled")
-
-
-@workflow(name="reports-watch")
-async def watch(run: Run, id: str, rounds: int) -> None:
-    child = run.get(poll, id or run.new_id())
-    await child()
-    await child()
-    if rounds > 1:
-        run.again(watch, id, rounds - 1)
-
-
-@pytest.mark.parametrize(("id", "polls", "children"), [("same", 1, {"reports-poll/same"}), ("", 2, set())])
-async def test_a_finished_child_of_an_earlier_round_is_named(actor_system, logged, id, polls, children):
-    await (await actor_system()).get(watch, "r")(id, 2)
-    assert effects == ["polled"] * polls
-    assert {line["child"] for line in logged("child_reused")} == children
 
 
 DURATION = {"s": 60}

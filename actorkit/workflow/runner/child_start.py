@@ -1,0 +1,58 @@
+"""The step that starts a child run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from actorkit.errors import ActorkitError
+from actorkit.workflow.attempt.retries import failure_of
+from actorkit.workflow.model.attributes import PARENT
+from actorkit.workflow.model.lineage import mark_of
+from actorkit.workflow.runner.entity_step import EntityStep
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
+
+
+class ChildStart(EntityStep):
+    """Holds the run if the child has finished in an earlier round, because nothing would run for this start.
+
+    The parent checks that itself, because the child's node does not know the parent's replay rules.
+    """
+
+    __slots__ = ()
+
+    def take_reply(self, reply: Any) -> None:
+        has_ended = reply
+        began = self.dispatcher.saver.began
+        # A run that a fork has restarted repeats its round, and shares the children that have succeeded.
+        if has_ended and began is not None and began.restarts is None:
+            self.dispatcher.remote += 1
+            self.dispatcher.services.begin_task(self._finish_unless_reused())
+        else:
+            super().take_reply(reply)
+
+    async def _finish_unless_reused(self) -> None:
+        dispatcher = self.dispatcher
+        (child,) = self.called_streams()
+        try:
+            answer: bool | ActorkitError = await self._is_of_earlier_round(child)
+        except ActorkitError as error:
+            answer = error
+        dispatcher.remote -= 1
+        if not self.is_stopped and not dispatcher.is_halted:
+            if isinstance(answer, ActorkitError):
+                dispatcher.fail(self, failure_of(answer, None))
+            elif answer:
+                why = (
+                    f"Run {child} has finished as the child of an earlier round, so this start would run nothing. Name "
+                    "a new child with run.new_id(). For the earlier result, await its result() without a start."
+                )
+                dispatcher.hold(self, why, "")
+            else:
+                super().take_reply(True)
+        dispatcher.changed()
+
+    async def _is_of_earlier_round(self, stream: str) -> bool:
+        child = await stored_state(self.dispatcher.services.store, RunEntity, stream)
+        is_own = child.attributes.get(PARENT) == self.dispatcher.stream
+        return is_own and child.lineage.started_by not in (None, mark_of(self.step.trace))
