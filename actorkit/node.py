@@ -113,7 +113,8 @@ class ActorSystem:
     Nodes authenticate each other with a secret that is stored in the journal.
 
     Args:
-        journal: A URL (`sqlite:///relative.db`, `postgresql://host/database`, `memory://`) or a store object.
+        journal: A URL (`sqlite:///relative.db`, `postgresql://host/database`, `memory://`) or a store object. Defaults
+            to `memory://`, unless the environment variable `ACTORKIT_JOURNAL` is set: then you must give one.
         name: The node's name, which no other running node may have. Defaults to the host name with a random suffix.
         shards: The number of shards of a new journal, 256 by default. It cannot be changed later. For an existing
             journal it is only checked.
@@ -153,12 +154,12 @@ class ActorSystem:
             process with status 70.
 
     Raises:
-        ConfigurationError: The journal URL, a schedule or a task is invalid.
+        ConfigurationError: The journal URL is missing or invalid, or a schedule or a task is invalid.
     """
 
     def __init__(
         self,
-        journal: str | Store = "memory://",
+        journal: str | Store | None = None,
         *,
         name: str | None = None,
         shards: int | None = None,
@@ -191,6 +192,13 @@ class ActorSystem:
         randomness = randomness or SystemRandomness()
         if operations is None:
             operations = variable("ACTORKIT_OPERATIONS") or ""
+        if journal is None:
+            if variable("ACTORKIT_JOURNAL"):
+                raise ConfigurationError(
+                    "ACTORKIT_JOURNAL is set, but ActorSystem() without a journal would keep everything in memory. "
+                    'Pass os.environ["ACTORKIT_JOURNAL"], or "memory://" if you mean that.'
+                )
+            journal = "memory://"
         self.store: Store = store_for(journal)
         self.settings = settings
         self._console = console or variable("ACTORKIT_CONSOLE") or "on"

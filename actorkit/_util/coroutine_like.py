@@ -7,9 +7,16 @@ take every coroutine for one of its instances.
 import inspect
 import sys
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from enum import Enum
+from numbers import Number
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from actorkit._util.old_runs import is_in_old_run
 
 R = TypeVar("R")
+
+_REPLIES: Final = (str, bytes, Number, Enum, list, tuple, dict, set, frozenset)
+"""A program compares a call with such a value only if it has forgotten ``await``."""
 
 if TYPE_CHECKING:
 
@@ -22,6 +29,13 @@ else:
         """At run time, ``Coroutine`` recognizes a class by its methods."""
 
         __slots__ = ()
+        # A compiled class could not keep this fast hash beside an ``__eq__`` of its own.
+        __hash__ = object.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            if isinstance(other, _REPLIES) and not is_in_old_run.get():
+                raise TypeError(f"{self!r} is a call, not its reply, so it cannot be compared. Write await before it.")
+            return NotImplemented
 
 
 def looks_async(function: R) -> R:

@@ -1,7 +1,8 @@
 """All of actorkit's reading of the user's source and bytecode. Start with ``entities``.
 
 Reading code involves guesses, so its results may do only two things: say that code has changed, or choose between two
-correct paths. They never fail a call or withhold a snapshot. A node reads its entities' code before it joins.
+correct paths. They may select a check, but never fail a call or withhold a snapshot themselves. A node
+reads its entities' code before it joins.
 
 Whether code has changed:
 
@@ -14,7 +15,8 @@ Whether a faster path is safe:
 
 - ``instrumenting``: compiles the form of an ``@applies`` method that reports its changes to an undo log.
 - ``purity``: code that may change a state where no undo log sees it. ``state_code``: the same for a whole type.
-- ``plain_changes``: handlers that plainly change the state, and so must be watched in every call.
+- ``plain_changes``: handlers that plainly change the state, so that all of it must be watched.
+- ``doubts``: ``@applies`` methods that may give another state in a replay, so that their events need a trial.
 - ``ordering``, ``set_order``: code that may see the order of a dict, or of a set.
 - ``hidden_values``: values that an undo cannot restore.
 

@@ -1,7 +1,8 @@
 """Compiles a copy of a user's function that reports its assignments and calls to the current ``UndoLog``.
 
 ``x.a = v`` becomes ``log.attribute(x, "a").a = v``, ``x[k]`` becomes ``log.items(x)[k]``, and ``f(v)`` becomes
-``log.call(f)(v)``. The copy has the original's globals, closure and line numbers.
+``log.call(f)(v)``. A loop or an unpacking reads ``log.iterated(x)``. The copy has the original's globals, closure
+and line numbers.
 """
 
 from __future__ import annotations
@@ -147,6 +148,26 @@ class _Reporting(ast.NodeTransformer):
     def visit_Call(self, node: ast.Call) -> ast.AST:
         self.generic_visit(node)
         node.func = _report("call", node.func)
+        return node
+
+    def visit_For(self, node: ast.For | ast.comprehension) -> ast.AST:
+        self.generic_visit(node)
+        node.iter = _report("iterated", node.iter)
+        return node
+
+    def visit_comprehension(self, node: ast.comprehension) -> ast.AST:
+        return self.visit_For(node)
+
+    def visit_Starred(self, node: ast.Starred) -> ast.AST:
+        self.generic_visit(node)
+        if isinstance(node.ctx, ast.Load):
+            node.value = _report("iterated", node.value)
+        return node
+
+    def visit_Assign(self, node: ast.Assign) -> ast.AST:
+        self.generic_visit(node)
+        if all(isinstance(target, ast.Tuple | ast.List) for target in node.targets):
+            node.value = _report("iterated", node.value)
         return node
 
     def visit_AugAssign(self, node: ast.AugAssign) -> list[ast.AST]:

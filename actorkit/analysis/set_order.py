@@ -5,12 +5,13 @@ That order follows from every earlier insertion and removal, so no snapshot, cop
 
 The search knows the uses that ignore the order, and reports every other use. Most of those are harmless loops. So a
 report only selects the slower paths for the type: a recovery instead of an undo, and a trial before each snapshot.
+A use that does more than loop over the whole set also selects a trial of each event; see ``doubts``.
 """
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -27,6 +28,7 @@ _BLIND_FUNCTIONS: Final = frozenset(
 )
 _MAKING_SETS: Final = frozenset({"copy", "difference", "intersection", "symmetric_difference", "union"})
 _KEEPING_ORDER: Final = frozenset({"extend", "iter", "join", "list", "tuple"})
+_APPENDING: Final = frozenset({"append", "appendleft", "extend", "insert", "pop", "popleft"})
 _ORDERED_MAKERS: Final = frozenset({"Counter", "OrderedDict"})
 
 
@@ -39,29 +41,35 @@ class _Sets(NamedTuple):
 
 
 @lru_cache(4096)
-def find_use_of_set_order(state: Any) -> tuple[str, bool]:
-    """Describe a place where applying an event may depend on the order of a set, or return an empty string.
-
-    Also return whether that place does more than loop over the whole set, as ``pop()`` and ``list(...)`` do.
-    """
+def find_use_of_set_order(state: Any) -> str:
+    """Describe a place where applying an event may depend on the order of a set, or return an empty string."""
     fields = set_fields(state)
     if not fields:
-        return "", False
+        return ""
+    for search, node in _uses(state, state.appliers.values(), fields, has_all_sets=False):
+        return f"{search.field_of(node)} is a set whose order {search.function.__qualname__} may see"
+    return ""
+
+
+def takes_by_order(state: Any, event: Any) -> bool:
+    """Return whether applying an event may do more than loop over a whole set: the state's, its own or a new one."""
+    uses = _uses(state, [state.appliers[event]], set_fields(state) | set_fields(event), has_all_sets=True)
+    return any(search.takes_by_position(node) for search, node in uses)
+
+
+def _uses(
+    state: Any, methods: Iterable[Any], fields: dict[str, _Sets], *, has_all_sets: bool
+) -> list[tuple[_Search, ast.AST]]:
     code: dict[Any, list[ast.AST]] = {}
-    for method in state.appliers.values():
+    for method in methods:
         with suppress(Exception):
             code[method] = list(ast.walk(syntax_of(method.__code__) or ast.Pass()))
             code.update((function, nodes) for function, nodes, _ in reach([method], state, state))
-    searches = [_Search(function, nodes, fields) for function, nodes in code.items()]
+    searches = [_Search(function, nodes, fields, has_all_sets=has_all_sets) for function, nodes in code.items()]
     # Each pass follows a set through at least one more assignment or call.
     while any(search.follow_names(searches) for search in searches):
         pass
-    uses = [(search, node) for search in searches for node in search.uses_of_order()]
-    if not uses:
-        return "", False
-    search, node = max(uses, key=lambda use: use[0].takes_by_position(use[1]))
-    place = f"{search.field_of(node)} is a set whose order {search.function.__qualname__} may see"
-    return place, search.takes_by_position(node)
+    return [(search, node) for search in searches for node in search.uses_of_order()]
 
 
 @lru_cache(4096)
@@ -97,7 +105,9 @@ def _depths(types: Any) -> list[int]:
 class _Search:
     """Examines one function."""
 
-    def __init__(self, function: Any, nodes: list[ast.AST], fields: dict[str, _Sets]) -> None:
+    def __init__(self, function: Any, nodes: list[ast.AST], fields: dict[str, _Sets], *, has_all_sets: bool) -> None:
+        """Without ``has_all_sets``, only the state's sets count."""
+        self._has_all_sets = has_all_sets
         self.function = function
         self.parameters: tuple[str, ...] = function.__code__.co_varnames[: function.__code__.co_argcount]
         self.names: dict[str, _Sets] = {}
@@ -149,7 +159,7 @@ class _Search:
             case ast.Attribute(owner, name):
                 root = ast.unparse(owner).partition(".")[0]
                 is_event = hasattr(self.function, "applies_event") and root in self.parameters[1:]
-                if not is_event:
+                if self._has_all_sets or not is_event:
                     return self._fields.get(name)
             case ast.Name(name):
                 return self.names.get(name)
@@ -159,6 +169,8 @@ class _Search:
                     return _Sets(sets.field, sets.depth - 1)
             case ast.Call(ast.Attribute(outer, name)) if name in (*_MAKING_SETS, "values", "items"):
                 return self._sets(outer)
+            case ast.Call(ast.Name("set" | "frozenset")) | ast.Set() | ast.SetComp() if self._has_all_sets:
+                return _Sets("", 0)
             case ast.Call(ast.Name("set" | "frozenset"), [outer]):
                 return self._sets(outer)
             case ast.BinOp(one, _, other) | ast.IfExp(_, one, other) | ast.BoolOp(_, [one, *_, other]):
@@ -180,14 +192,19 @@ class _Search:
                 yield node
 
     def takes_by_position(self, node: ast.AST) -> bool:
+        """Return False for a loop that treats all elements alike, and so leaves no trace of their order."""
         parent = self._parents[node]
         if isinstance(parent, ast.Call) and _name(parent.func) in _KEEPING_ORDER:
             parent = self._parents[parent]
-            if not isinstance(parent, ast.For | ast.comprehension):
+        if isinstance(parent, ast.comprehension):
+            return not isinstance(self._parents[parent], ast.DictComp | ast.SetComp)
+        if not isinstance(parent, ast.For):
+            return True
+        for each in ast.walk(parent):
+            is_kept = isinstance(each, ast.Assign) and ast.unparse(each.value) == ast.unparse(parent.target)
+            if is_kept or isinstance(each, ast.Break | ast.Return | ast.Yield) or _name(each) in _APPENDING:
                 return True
-        if isinstance(parent, ast.For):
-            return any(isinstance(each, ast.Break | ast.Return) for each in ast.walk(parent))
-        return _name(parent) == "pop"
+        return False
 
     def _is_blind(self, node: ast.AST) -> bool:
         parent = self._parents[node]

@@ -7,7 +7,6 @@ The plaintext is a type code and MessagePack, padded to a multiple of 32 bytes.
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -23,6 +22,7 @@ from actorkit.serialization import zones
 from actorkit.serialization.comparison import has_equal_fields
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.serialization.models import dumped
+from actorkit.serialization.values import find_alteration
 
 KEY_BYTES: Final = 64
 VAULT_ID_BYTES: Final = 8
@@ -32,6 +32,7 @@ _FORMAT: Final = b"\x01"
 _HEADER_BYTES: Final = 1 + VAULT_ID_BYTES + SUBJECT_BYTES
 _BLOCK_BYTES: Final = 32
 _END: Final = b"\x80"
+_WITHOUT_ZONE: Final = "Convert a datetime with astimezone(UTC), and keep the name of its zone beside it."
 _TYPES: Final[tuple[Any, ...]] = (
     *(None, str, bytes, int, float, bool, list, dict),
     *(datetime, date, time, timedelta, Decimal, UUID),
@@ -98,18 +99,14 @@ def plaintext_of(value: Any, declared: Any) -> bytes:
     if data is None:
         raise TypeError(
             f"This {value.__class__.__name__} would not come back unchanged as {_name(declared)} and was not sealed. "
-            "Pass its exact type, as in seal(subject, value, list[Address])."
+            f"Pass its exact type, as in seal(subject, value, list[Address]). {_WITHOUT_ZONE}"
         )
     if zones.MARK_BYTES in data:
         # A value must be sealed alike by every release, or a retry with its idempotency key would be refused.
         with suppress(TypeError):
             data = msgspec.msgpack.encode(zones.without_names(msgspec.msgpack.decode(data)))
-        if zones.MARK_BYTES not in data:
-            warnings.warn(
-                "A datetime is sealed with its UTC offset, and without its time zone. Convert it with astimezone(UTC), "
-                "and keep the zone's name beside it.",
-                stacklevel=1,
-            )
+        if find_alteration(value, _encoding(declared).decode(data)) is not None:
+            raise TypeError(f"This {value.__class__.__name__} would lose a time zone if sealed. {_WITHOUT_ZONE}")
     return bytes([_TYPES.index(declared) if declared in _TYPES else 0]) + _sorted(value, _encoding(declared), data)
 
 

@@ -15,6 +15,7 @@ The API, which ``actorkit`` exports:
 What that API is built on:
 
 - ``declaration``: ``EntityType``, the checked form of an entity class.
+- ``attributes``: the attributes of an instance in which a handler must keep no data.
 - ``calls``: ``Call`` and its progress. ``kinds``: the kinds of call. ``messages``: deliveries of messages.
 - ``failures``: the errors of calls, as other nodes receive them. ``records``: a command's stored metadata and outcome.
 - ``decision``: the results of one handler. ``reminders``: their due times.

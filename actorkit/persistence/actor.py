@@ -12,6 +12,7 @@ from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
+from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.context import EntityContext
@@ -89,6 +90,19 @@ class PersistentActor(Generic[S, E]):
         def __declares__(cls) -> tuple[Self, S, E]:
             """Tell type checkers the state and event types of the class, for ``actorkit.testing.given``."""
             ...
+
+    else:
+        # A type checker that saw these methods would accept any attribute.
+
+        def __setattr__(self, name: str, value: object) -> None:
+            if name[:1] != "_" and self.__dict__.get(name, self) is not value:
+                _refuse_in_handler(self, name)
+            super().__setattr__(name, value)
+
+        def __delattr__(self, name: str) -> None:
+            if name[:1] != "_":
+                _refuse_in_handler(self, name)
+            super().__delattr__(name)
 
     def attach(self, entity: Decider) -> None:
         """Bind this instance to the runtime object that holds its state. It is called at activation. Internal."""
@@ -341,6 +355,18 @@ _OWN_NAMES: Final = frozenset(
     name for cls in (PersistentActor, EntityReference) for name in vars(cls) if not name.startswith("__")
 ) - {"delete"}
 """The attribute names of ``PersistentActor`` and of references, which a subclass must not define."""
+
+
+def _refuse_in_handler(actor: Any, name: str) -> None:
+    """Fail the running call if its handler is about to change this public attribute of its entity."""
+    decision: Any = here.decision
+    if decision is None or decision.has_returned or decision.entity is not actor.__dict__.get("_entity"):
+        return
+    if actor.__is_user_entity__ and name not in actor.entity_type.attributes.marked:
+        error = actor.entity_type.attributes.error(name)
+        # The call fails even if the handler catches the error.
+        decision.error = decision.failure(error)
+        raise error
 
 
 def names_around(cls: type[Any]) -> Mapping[str, Any]:

@@ -18,6 +18,7 @@ from actorkit._util.decimals import node_decimals
 from actorkit.analysis.entities import EntityCode
 from actorkit.errors import ConfigurationError, DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
+from actorkit.persistence.attributes import Attributes
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.events import Event
@@ -173,6 +174,18 @@ class EntityType:
     def code(self) -> EntityCode:
         """The facts about this type's code. Do not read them during the import, which may define helpers later."""
         return EntityCode(self)
+
+    @cached_property
+    def attributes(self) -> Attributes:
+        """The attributes in which a handler must keep no data."""
+        return Attributes(self.cls)
+
+    @cached_property
+    def doubtful_events(self) -> frozenset[Any]:
+        """The event classes whose ``@applies`` method may give another state in a replay. See ``checks.trials``."""
+        if not self.cls.__is_user_entity__:
+            return frozenset()
+        return self.code.doubtful_events
 
     @cached_property
     def schemas(self) -> dict[str, Schema]:

@@ -104,7 +104,8 @@ class StateType(EntityType):
             before, kept = self._lend(entity)
             newer_fields = entity.newer_fields
             # A deletion by an earlier call of the same transaction is not this handler's.
-            actor.__emptied__ = b""
+            if actor.__emptied__:
+                actor.__emptied__ = b""
             try:
                 reply = invoke(actor, *args)
                 if not writes:

@@ -50,7 +50,7 @@ def is_accepted(record: Any, node: Node, name: str, value: Any) -> bool:
             return contents is value or contents == _contents(value)
     entry = _entries.get(id(value))
     field = node.fields.get(name)
-    return entry is not None and field is not None and _is_own_text(value) and entry.declared == field.declared
+    return entry is not None and field is not None and is_own_text(value) and entry.declared == field.declared
 
 
 def _contents(value: Any) -> Any:
@@ -64,7 +64,7 @@ def _contents(value: Any) -> Any:
     return value
 
 
-def _is_own_text(value: Any) -> bool:
+def is_own_text(value: Any) -> bool:
     """Python shares the objects of shorter texts."""
     return value.__class__ in (str, bytes) and len(value) > 1
 
@@ -135,7 +135,7 @@ class AcceptedRecords:
         fields: dict[str, tuple[Any, Any]] = {}
         for name in self._names[node]:
             value = values.get(name)
-            if _is_own_text(value) and not has_validator(node):
+            if is_own_text(value) and not has_validator(node):
                 _remember(_Entry(value, node.fields[name].declared, {}))
             elif name in values:
                 fields[name] = value, _contents(value)

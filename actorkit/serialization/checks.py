@@ -79,8 +79,8 @@ def are_checks_in_force() -> bool:
 class Checks:
     """The checks of one type. Pydantic is imported only if it has some."""
 
-    def __init__(self, declared: Any, where: str, *, is_event: bool = False) -> None:
-        self._is_event = is_event
+    def __init__(self, declared: Any, where: str, *, is_parameter: bool = False) -> None:
+        self._is_parameter = is_parameter
         graph = TypeGraph(declared, where)
         self._root = graph.root
         self._checked = graph.leading_to(filter(_has_check, graph.nodes))
@@ -108,12 +108,11 @@ class Checks:
             raise DeclarationError(
                 f"The checks of {self._root.where} need Pydantic. Install it, or declare them with msgspec.Meta."
             )
-        from actorkit.serialization.adapters.events import ForEvents
-        from actorkit.serialization.adapters.objects import ForObjects
+        from actorkit.serialization.adapters.once import ConvertingOnce
 
-        if self._is_event:
-            return ForEvents(self._checked)
-        return ForObjects(self._checked)
+        description = ConvertingOnce(self._checked)
+        description.is_parameter = self._is_parameter
+        return description
 
     @cached_property
     def _recorded(self) -> ForObjects:
@@ -164,7 +163,7 @@ def checks_of(declared: Any) -> Checks:
 
 
 def _checks(declared: Any) -> Checks:
-    return Checks(declared, f"{declared!r:.200}", is_event=hasattr(declared, "event_upcasters"))
+    return Checks(declared, f"{declared!r:.200}")
 
 
 _remembered_checks = lru_cache(maxsize=1024)(_checks)

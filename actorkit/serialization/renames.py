@@ -7,6 +7,7 @@ value would then be read as the default. The other schemas in the journal show w
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import product
 from typing import Any, NamedTuple
 
@@ -60,20 +61,55 @@ def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[
                     yield rename._replace(is_new=rename.is_new and not is_earlier)
 
 
-def defaults_in_use(cls: Any, stored: Iterable[str]) -> dict[str, str]:
-    """Map the path of each ``added`` field that one of the stored schemas lacks to its encoded default."""
-    own = schema_of(cls)
-    # A factory such as `uuid4` gives another default each time, which is no edit.
+def defaults_in_use(cls: Any, stored: Iterable[str], *, with_factories: bool) -> dict[str, list[str]]:
+    """Map the path of each ``added`` field that one of the stored schemas lacks to the encodings of its default.
+
+    The first encoding is the present one, and the others mean the same. There are none if the default differs each
+    time, as ``uuid4`` does. Each field of a record has a path of its own, so that the record may gain one.
+    """
+    builder = SchemaBuilder(cls)
+    own = builder.schema
     again = schema_of(cls)
-    defaults: dict[str, str] = {}
+    defaults: dict[str, list[str]] = {}
     for encoded in stored:
         schema = msgspec.json.decode(encoded, type=Schema)
         for (number, stored_number), path in Comparison(own, schema).paired_records().items():
-            for name in own[number].added:
-                default = own[number].defaults.get(name, "")
-                if name not in schema[stored_number].fields and default == again[number].defaults.get(name):
-                    defaults[joined(path, name)] = default
+            record = own[number]
+            for name in {*record.added} - schema[stored_number].fields.keys():
+                if not with_factories and (number, name) in builder.computed:
+                    continue
+                default = record.defaults.get(name, "")
+                if default != again[number].defaults.get(name, ""):
+                    defaults[joined(path, name)] = []
+                elif default in ("", "made anew"):
+                    defaults[joined(path, name)] = [default]
+                elif any(shape.kind == "record" for shape in record.fields[name]):
+                    defaults |= _parts(f"{joined(path, name)}.", msgspec.msgpack.decode(bytes.fromhex(default)))
+                else:
+                    defaults[joined(path, name)] = [default, *_as_other_number(default)]
     return defaults
+
+
+def _parts(path: str, value: Any) -> dict[str, list[str]]:
+    if value.__class__ is not dict:
+        encoded = msgspec.msgpack.encode(value).hex()
+        return {path: [encoded, *_as_other_number(encoded)]}
+    parts = {path: ["a record"]}
+    for name, each in value.items():
+        if not str(name).startswith("__"):  # These keys describe a model, and hold no value of it.
+            parts |= _parts(f"{path}{name}.", each)
+    return parts
+
+
+def _as_other_number(encoded: str) -> list[str]:
+    """A field that is widened from ``int`` to ``float`` keeps its default if ``0`` becomes ``0.0``."""
+    with suppress(msgspec.DecodeError, TypeError, OverflowError):
+        value = msgspec.msgpack.decode(bytes.fromhex(encoded))
+        if value.__class__ is int:
+            return [msgspec.msgpack.encode(float(value)).hex()]
+        if value.__class__ is float and value.is_integer():
+            return [msgspec.msgpack.encode(int(value)).hex()]
+    return []
 
 
 def _renames(own: SchemaBuilder, number: int, lost: str, stored: _Stored, history: list[_Stored]) -> Iterator[Rename]:

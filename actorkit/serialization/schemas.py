@@ -38,9 +38,10 @@ _log = get_logger("actorkit.serialization")
 class Added:
     """The default factory of a field declared with ``added``. A field with this factory may be missing from events."""
 
-    __slots__ = ("make", "unrelated_to")
+    __slots__ = ("is_constant", "make", "unrelated_to")
 
-    def __init__(self, make: Callable[[], Any], unrelated_to: tuple[str, ...] = ()) -> None:
+    def __init__(self, make: Callable[[], Any], unrelated_to: tuple[str, ...], *, is_constant: bool) -> None:
+        self.is_constant = is_constant
         self.make = make
         self.unrelated_to = unrelated_to
 
@@ -176,6 +177,8 @@ class SchemaBuilder:
         """The class of each record."""
         self.unrelated: dict[tuple[int, str], tuple[str, ...]] = {}
         """The ``unrelated_to`` of each ``added`` field, by the record's index and the field's stored name."""
+        self.computed: set[tuple[int, str]] = set()
+        """The ``added`` fields that have a ``default_factory``."""
         self._type(type_info(record))
         self.schema: Schema = tuple(self._records)
 
@@ -243,6 +246,8 @@ class SchemaBuilder:
         for field in fields:
             if isinstance(field.default_factory, Added):
                 self.unrelated[number, field.encode_name] = field.default_factory.unrelated_to
+                if not field.default_factory.is_constant:
+                    self.computed.add((number, field.encode_name))
         # For a generic alias such as ``Box[int]``, take the class ``Box``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls
         omits_defaults = cls is not None and cls.__struct_config__.omit_defaults

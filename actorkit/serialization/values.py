@@ -25,6 +25,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from actorkit._util.old_runs import is_in_old_run
 from actorkit.serialization import zones
 from actorkit.serialization.frozen_time import DATETIME, is_frozen, thawed
 from actorkit.serialization.model_types import is_model, is_same_model
@@ -154,8 +155,13 @@ def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name:
         # NaN does not equal itself, and is not altered.
         if seen(one) != seen(other) and one == one:
             return describe_difference(name, one, other)
-        if cls in DATETIME and one.tzinfo is not other.tzinfo:
-            zones.warn_if_dropped(one, other, name)
+        if cls in DATETIME and one.tzinfo is not other.tzinfo and zones.is_dropped(one, other):
+            return (
+                f"{name or 'the value'} would be read back without its time zone, and so ignore daylight saving time. "
+                "Declare it as a plain datetime and convert it with astimezone(ZoneInfo(name)), or use astimezone(UTC)"
+            )
+        if cls is time and one.tzinfo is not None and other.tzinfo is None and not is_in_old_run.get():
+            return f"{name or 'the value'} would be read back without its time zone. Keep the zone's name beside it"
     return None
 
 

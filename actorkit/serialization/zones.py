@@ -8,15 +8,16 @@ and gets the same instant and UTC offset. A suffix such as ``[Europe/Berlin]`` w
 from __future__ import annotations
 
 import re
-import warnings
 from collections.abc import Callable
-from datetime import datetime
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from operator import attrgetter
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
 
+from actorkit._util.old_runs import is_in_old_run
 from actorkit.serialization.frozen_time import DATETIME
 
 _MARK: Final = "0000009557"
@@ -25,6 +26,7 @@ MARK_BYTES: Final = _MARK.encode()
 """Encoded data without these bytes has no zone."""
 _ZONED: Final = re.compile(rf"([\d-]{{10}}T[\d:]{{8}}\.\d{{6}}){_MARK}((?:[01]\d\d)+)([+-]\d\d:\d\d)")
 _OFFSET_AT: Final = len("2027-03-22T09:00:00.000000")
+_SEASONS: Final = [timedelta(days=days) for days in (91, 182, 273, -91, -182, -273)]
 
 
 class UnknownZone(msgspec.ValidationError):
@@ -44,15 +46,15 @@ def zone_name(value: datetime) -> str | None:
     return None
 
 
-def warn_if_dropped(original: datetime, decoded: datetime, name: str) -> None:
-    """Warn if a zone with rules has become a fixed offset. Earlier releases have accepted that, so it is no error."""
-    has_rules = original.tzinfo is not None and original.tzinfo.utcoffset(None) is None
-    if has_rules and zone_name(decoded) is None:
-        warnings.warn(
-            f"{name or 'A datetime'} is stored with its UTC offset, and without its time zone. Declare it as a plain "
-            "datetime with a zoneinfo.ZoneInfo, or convert it with astimezone(UTC).",
-            stacklevel=1,
-        )
+def is_dropped(original: datetime, decoded: datetime) -> bool:
+    """Return whether a zone that changes its UTC offset in the months around a datetime has become a fixed offset."""
+    zone = original.tzinfo
+    if zone is None or zone.utcoffset(None) is not None or zone_name(decoded) is not None or is_in_old_run.get():
+        return False
+    with suppress(OverflowError):
+        instant = original.astimezone(UTC)
+        return any((instant + each).astimezone(zone).utcoffset() != original.utcoffset() for each in _SEASONS)
+    return False
 
 
 def written(builtins: Any) -> Any:

@@ -14,8 +14,9 @@ import warnings
 from collections.abc import Sequence
 from typing import Any, Final
 
-from actorkit.analysis.set_order import find_use_of_set_order
+from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import StoredEvent
+from actorkit.persistence.checks.trials import try_out
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovering.snapshots import describe_round_trip_loss, encode_state
 from actorkit.serialization.comparison import find_difference
@@ -87,10 +88,6 @@ def check_foldings(
         if is_private(path) and find_difference(state, again) is None:
             text = f"{stream}, {call} changed {path} without an event. Unless it is a cache, emit an event instead."
             warnings.warn(text, stacklevel=_CALLER)
-    cls: Any = entity_type.state
-    place, takes_by_order = find_use_of_set_order(cls)
-    if takes_by_order:
-        warnings.warn(f"{place}, and no snapshot keeps that order. Use sorted(...) or min(...).", stacklevel=_CALLER)
     why = describe_round_trip_loss(state, encoded)
     if why is not None:
         text = (
@@ -99,6 +96,22 @@ def check_foldings(
         )
         warnings.warn(text, stacklevel=_CALLER)
     return state
+
+
+def check_trials(entity_type: EntityType, stream: str, history: Sequence[StoredEvent], new: int) -> None:
+    """Raise ``AssertionError`` if a node would refuse one of the last ``new`` events, as it gives two states."""
+    if not new or not entity_type.doubtful_events:
+        return
+    first = len(history) - new
+    state = fold(entity_type, stream, history[:first])
+    for after, stored in enumerate(history[first:], first):
+        event = entity_type.codec.decode(*stored[1:4])
+        if type(event) in entity_type.doubtful_events:
+            try:
+                try_out(entity_type, state, event)
+            except DeclarationError as error:
+                raise AssertionError(f"{stream}: {error}.") from None
+        entity_type.fold(state, stream, (stored,), after)
 
 
 def _impure(entity_type: EntityType, stream: str, history: Sequence[StoredEvent], state: Any, again: Any) -> str:

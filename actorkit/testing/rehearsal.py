@@ -10,8 +10,6 @@ that was changed by something other than events, and an ``@applies`` method that
 
 from __future__ import annotations
 
-import warnings
-from functools import cache
 from typing import Any, NamedTuple
 
 import msgspec
@@ -21,7 +19,6 @@ from actorkit.errors import HandlerFailed, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.checks.attributes import attribute_warnings, note_attributes
 from actorkit.persistence.checks.direct_changes import ChangeChecks
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
@@ -30,7 +27,7 @@ from actorkit.persistence.extension.stream_starts import DELETED
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.records import decode_stored_call
 from actorkit.persistence.state_records import StateType
-from actorkit.testing.foldings import check_foldings, fold
+from actorkit.testing.foldings import check_foldings, check_trials, fold
 from actorkit.testing.requests import told
 
 
@@ -207,7 +204,6 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
     actor = setting.entity_type.cls()
     actor.attach(entity)
     entity.actor = actor
-    attributes = note_attributes(actor)
     decision = logs.here.decision = Decision(entity, call, setting.now_us, settles)
     try:
         decision.run(actor)
@@ -215,9 +211,6 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
             decision.error = _unfit(decision, actor)
     finally:
         logs.here.decision = None
-    if actor.__is_user_entity__:
-        for text in attribute_warnings(actor, attributes):
-            _warn_once(setting.entity_type, text)
     after = setting.after(decision)
     # A handler that fails, or that refuses after having emitted, costs the entity its memory; only otherwise does what
     # it did to the state live on.
@@ -229,17 +222,10 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
     else:
         writes = call.handler.kind.writes
         state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call), writes=writes)
+        if decision.error is None:
+            check_trials(entity.entity_type, entity.stream, after.history, len(decision.events))
     after = msgspec.structs.replace(after, ids=tuple(entity.ids), ids_made=entity.ids_made)
     return Rehearsed(decision=decision, state=state, actor=actor, after=after)
-
-
-@cache
-def _warn_once(entity_type: EntityType, text: str) -> None:
-    try:
-        warnings.warn(text, stacklevel=5)
-    except UserWarning as warning:
-        # The attribute may be a cache, so the test must pass even where warnings are errors.
-        warnings.showwarning(warning, UserWarning, entity_type.cls.__module__, 0)
 
 
 def _unfit(decision: Decision, actor: Any) -> HandlerFailed | None:

@@ -32,6 +32,23 @@ class Echo(Actor[str]):
         return message
 
 
+async def test_a_journal_in_the_environment_is_not_ignored(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("ACTORKIT_JOURNAL", f"sqlite:///{tmp_path}/shop.db")
+    with pytest.raises(ConfigurationError, match="ACTORKIT_JOURNAL"):
+        ActorSystem()
+    assert isinstance(ActorSystem("memory://").store, MemoryJournal)
+
+
+async def test_a_call_without_await_is_no_answer() -> None:
+    async with ActorSystem() as system:
+        call = system.get(Account, "a").balance()
+        for test in (bool, lambda call: call == 0, lambda call: call != "banned", lambda call: call in ("a", "b")):
+            with pytest.raises(TypeError, match="await"):
+                test(call)
+        assert call in [None, call]
+        assert await call == 0
+
+
 async def test_hello_world() -> None:
     async with ActorSystem() as system:
         assert await system.get(Account, "a").put(3) == 3

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -329,7 +329,7 @@ class Moves(State):
 
 
 class Mover(PersistentActor[Moves, Moved], name="mover"):
-    runs = 0
+    runs: ClassVar[int] = 0
 
     @command
     def move(self, amount: int, to: list[str]) -> int:

@@ -101,6 +101,12 @@ def busy():
 
 
 @pytest.fixture
+def blind(monkeypatch):
+    """Let even a suspect rest unchecked, like a method whose change lies deep in a large state."""
+    monkeypatch.setattr(direct_changes.QuickWatch, "pause", lambda _: None)
+
+
+@pytest.fixture
 def watches():
     """Count the watched calls, and charge 100 µs for each."""
     with watching_takes(100e-6), patch.object(direct_changes, "Watch", wraps=direct_changes.Watch) as watch:
@@ -148,8 +154,9 @@ async def test_a_node_that_is_idle_after_a_burst_watches_every_call(nodes, watch
     system = await nodes.start()
     stores = [system.get(Store, str(number)) for number in range(100)]
     await asyncio.gather(*(store.stock(1) for store in stores))
+    watches.reset_mock()
     await asyncio.gather(*(store.left(0) for store in stores))
-    assert system.region.services.checks.resting
+    assert watches.call_count < 100
     await asyncio.sleep(0.6)
     watches.reset_mock()
     for _ in range(100):
@@ -180,20 +187,71 @@ async def test_the_plain_mistake_is_caught_among_64_callers(nodes, busy):
     assert await stores[0].total() == 1
 
 
-async def test_a_plain_mistake_on_a_state_that_is_too_large_to_check_warns_once(nodes):
-    store = (await nodes.start()).get(Store, "a")
-    with capture_logs() as lines:
-        for _ in range(3):
-            await store.stock(300)
-            await store.left(0)
-    [line] = lines
-    assert line["event"] == "entity.unchecked_change"
-    assert line["handler"] == "Store.stock"
-    assert line["code"] == "self.state.total"
+class Shelves(State):
+    total: int = 0
+    items: dict[int, Item] = field(default_factory=dict)
+
+    @applies(Stocked)
+    def stocked(self, event: Stocked) -> None:
+        self.items.update((self.total + each, Item()) for each in range(event.count))
+        self.total += event.count
+
+
+def mark(shelves: Shelves, how: str) -> None:
+    if how == "field":
+        shelves.total += 5
+    elif how == "item":
+        shelves.items[1].take()
+
+
+class Depot(PersistentActor[Shelves, Stocked], name="tests.direct-depot"):
+    @command
+    def stock(self, count: int, before: str = "", after: str = "") -> int:
+        mark(self.state, before)
+        self.emit(Stocked(count))
+        mark(self.state, after)
+        return self.state.total
+
+    @command
+    def empty_the_middle(self, really: bool) -> None:
+        self.emit(Stocked(0), Stocked(0))
+        self.emit(Stocked(0))
+        if really:
+            self.state.items[self.state.total // 2].left = 0
+
+
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize("size", [3, 3_000])
+@pytest.mark.parametrize("mistake", [{"before": "field"}, {"after": "field"}, {"before": "item"}, {"after": "item"}])
+async def test_a_helpers_change_in_a_rare_branch_fails_on_a_busy_node(nodes, busy, size, mistake):
+    depot = (await nodes.start()).get(Depot, "a")
+    await depot.stock(size)
+    for _ in range(12):
+        await depot.stock(0)
+    with pytest.raises(HandlerFailed, match=r"Depot\.stock changed"):
+        await depot.stock(0, **mistake)
+    assert await depot.stock(0) == size
+
+
+async def test_a_suspect_with_a_small_state_needs_no_walk_on_a_busy_node(nodes, watches, busy):
+    depot = (await nodes.start()).get(Depot, "a")
+    for _ in range(40):
+        await depot.stock(1)
+    assert watches.call_count == 8
+
+
+@pytest.mark.verifies("P7")
+async def test_a_plain_mistake_deep_in_a_large_state_fails(nodes, busy):
+    depot = (await nodes.start()).get(Depot, "a")
+    await depot.stock(3_000)
+    for _ in range(10):
+        await depot.empty_the_middle(False)
+    with pytest.raises(HandlerFailed, match=r"changed items\[.*\]\.left"):
+        await depot.empty_the_middle(True)
 
 
 @pytest.mark.thorough
-async def test_an_unwatched_change_reaches_no_snapshot(nodes, busy):
+async def test_an_unwatched_change_reaches_no_snapshot(nodes, busy, blind):
     journal = nodes.journal()
     async with nodes.running(journal, snapshot_every_events=2) as system:
         store = system.get(Store, "a")
@@ -241,7 +299,7 @@ def test_one_caller_in_a_tight_loop_is_sampled_and_every_later_call_is_watched(w
 
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize("key", [0, 14, 29])
-async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, busy, key):
+async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, busy, blind, key):
     monkeypatch.setattr("actorkit.persistence.checks.audit._WINDOW", 11)
     system = await nodes.start(snapshot_every_events=2)
     store = system.get(Store, "a")

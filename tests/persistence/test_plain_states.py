@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from actorkit import Rejected
 from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
 from actorkit.analysis.purity import may_change
-from actorkit.analysis.set_order import find_use_of_set_order
+from actorkit.analysis.set_order import find_use_of_set_order, takes_by_order
 from actorkit.persistence.checks.audit import Audit
 from actorkit.persistence.history import plain
 from actorkit.persistence.recovering.snapshots import (
@@ -96,7 +96,10 @@ async def test_any_other_state_is_replayed_and_its_field_is_named(nodes, draw, n
     module = draw(name)
     with capture_logs() as lines:
         await follow(nodes, module, TOUR, random.Random(1))
-    assert name in next(line["why"] for line in lines if line["event"] in ("entity.no_snapshot", "entity.set_order"))
+    if name in module.Holder.entity_type.code.set_order:
+        # A set of numbers keeps its snapshots until one gives another state; see ``test_snapshot_audit``.
+        return
+    assert name in next(line["why"] for line in lines if line["event"] == "entity.no_snapshot")
     with warnings.catch_warnings(action="error"), pytest.raises((UserWarning, AssertionError), match=name):
         given(module.Holder).when(lambda holder: holder.change(2))
 
@@ -111,7 +114,7 @@ async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, 
     if number % 2:
         use_small_slices(monkeypatch)
     module = draw(*names)
-    # No snapshot keeps the order of a set. The node warns of that, and keeps snapshots until it sees a difference.
+    # No snapshot keeps the order of a set. The node keeps snapshots until it sees a difference.
     snapshot_every = 1_000 if module.Holder.entity_type.code.set_order and names[-1] in NOT_PLAIN else 2
     await follow(nodes, module, rng.choices(STEPS, k=25), rng, snapshot_every)
 
@@ -256,13 +259,13 @@ async def test_a_snapshot_is_ignored_whatever_its_decoding_raises(nodes, draw, m
 )
 def test_code_that_sees_the_order_of_a_set_is_found(draw, monkeypatch, change, sees_order):
     monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
-    place, _ = find_use_of_set_order(draw("some").Drawn)
+    place = find_use_of_set_order(draw("some").Drawn)
     assert bool(place) is sees_order
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("change", "warns"),
+    ("change", "is_tried"),
     [
         ("n = X.pop()", True),
         ("n = list(X)[0]", True),
@@ -271,9 +274,10 @@ def test_code_that_sees_the_order_of_a_set_is_found(draw, monkeypatch, change, s
         ("for each in list(X): X.discard(each)", False),
     ],
 )
-def test_only_more_than_a_loop_over_a_whole_set_is_worth_a_warning(draw, monkeypatch, change, warns):
+def test_only_more_than_a_loop_over_a_whole_set_is_worth_a_trial(draw, monkeypatch, change, is_tried):
     monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
-    assert draw("some").Holder.entity_type.code.takes_by_order is warns
+    module = draw("some")
+    assert takes_by_order(module.Drawn, module.Changed) is is_tried
 
 
 def count_down(self, wishes: list[int]) -> None:

@@ -264,7 +264,7 @@ def test_a_state_whose_result_depends_on_the_order_of_a_set_gets_no_snapshot():
     before, after, view, snapshots, warnings = restarted(Theatre)
     assert before == after == view
     assert snapshots == [0] * 3
-    assert set(warnings) == {"entity.set_order", "entity.no_snapshot"}
+    assert set(warnings) == {"entity.no_snapshot"}
 
 
 def test_the_audit_applies_a_page_of_large_events_in_slices(monkeypatch):

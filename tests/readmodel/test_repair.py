@@ -106,17 +106,17 @@ def test_each_change_is_repaired(play):
 
 
 class Courier(PersistentActor[Nothing, Touched], name="repaired-courier"):
-    last = 0
+    _last = 0
 
     @command
     def touch(self, last: int) -> None:
         if last:
-            self.last = last
+            self._last = last
         self.emit(Touched())
 
     @published
     def shown(self) -> int:
-        return self.last
+        return self._last
 
 
 def test_a_view_that_reads_an_attribute_of_the_instance_loses_its_checkpoints(play):

@@ -1,7 +1,7 @@
 """Records are stored, and then their classes are edited. No stored value changes in silence."""
 
 import random
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Literal
@@ -15,7 +15,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, StateActor, add
 from actorkit.errors import EventMismatch
 from actorkit.persistence.checks import known_schemas
 from actorkit.persistence.checks.releases import Releases
-from actorkit.serialization.renames import defaults_in_use, possible_renames
+from actorkit.serialization.renames import possible_renames
 from actorkit.serialization.schemas import encode_schema, schema_of
 
 
@@ -119,27 +119,58 @@ async def deploy(url, *specs, writes=True):
     return sum(each["event"] == "schema.possible_rename" for each in logs)
 
 
-@asynccontextmanager
-async def started(url, cls):
-    """Yield a system, and the fields whose changed defaults it has reported."""
-    with capture_logs() as logs:
-        async with ActorSystem(url, shards=1, entities=[cls]) as system:
-            paths = [each["field"] for each in logs if each["event"] == "schema.default_changed"]
-            yield system, {path.rpartition(".")[2] for path in paths}
+async def start(url, *fields):
+    """Start a release whose event has these fields, and store nothing."""
+    event = record_of(Event, fields)
+
+    class Nothing(State):
+        @applies(event)
+        def paid(self, event) -> None: ...
+
+    class Invoice(PersistentActor[Nothing, event]): ...
+
+    async with ActorSystem(url, shards=1, entities=[Invoice]):
+        pass
 
 
-async def test_a_changed_default_is_reported_while_stored_events_rely_on_it(url):
+@pytest.mark.verifies("P16")
+async def test_a_changed_default_does_not_start_while_stored_events_rely_on_it(url):
     await deploy(url, Spec("note"))
     await deploy(url, Spec("note"), Spec("ccy"))
-    for default, expected in [(1, {"ccy"}), (1, {"ccy"}), (0, set())]:
-        async with started(url, entity_of([Spec("note", default=5), Spec("ccy", default=default)])) as (_, changed):
-            assert changed == expected
+    for _ in range(2):
+        with pytest.raises(EventMismatch, match="'ccy': its default has changed"):
+            await deploy(url, Spec("note"), Spec("ccy", default=1))
+    await deploy(url, Spec("note", default=5), Spec("ccy"))
+    await deploy(url, Spec("note"))
 
 
-def test_the_default_of_a_random_factory_does_not_count():
-    stored = encode_schema(schema_of(record_of(Event, [])))
-    cls = record_of(Event, [("id", UUID, added(default_factory=uuid4)), ("size", int, added(default=1))])
-    assert list(defaults_in_use(cls, [stored])) == ["size"]
+@pytest.mark.thorough
+async def test_a_default_that_comes_into_use_after_its_release_has_started_is_kept_too(url):
+    await deploy(url, writes=False)
+    await deploy(url, Spec("ccy"))
+    await deploy(url)
+    await deploy(url, Spec("ccy"))
+    with pytest.raises(EventMismatch, match="'ccy'"):
+        await deploy(url, Spec("ccy", default=1))
+
+
+@pytest.mark.thorough
+async def test_a_default_may_be_widened_and_its_record_may_gain_a_field(url):
+    def price(cents, *more):
+        record = record_of(msgspec.Struct, [("cents", int, field(default=cents)), *more])
+        return "price", record, added(default_factory=record)
+
+    await deploy(url)
+    await start(url, ("tip", int, added(default=0)), price(1))
+    await start(url, ("tip", float, added(default=0.0)), price(1, ("note", str, added(default=""))))
+    with pytest.raises(EventMismatch, match=r"'price\.cents'"):
+        await start(url, price(2))
+
+
+async def test_a_new_field_whose_default_differs_each_time_does_not_start(url):
+    await deploy(url)
+    with pytest.raises(EventMismatch, match="'id': its default differs"):
+        await start(url, ("id", UUID, added(default_factory=uuid4)))
 
 
 @pytest.mark.verifies("P16")
@@ -283,8 +314,8 @@ def edited(specs, edit, rng, number):
     return [*specs[:place], *replacement, *specs[place + 1 :]]
 
 
-HARMLESS = ["add", "reorder", "declared rename", "default"]
-EDITS = [*HARMLESS, "remove", "rename", "rename as added", "declared loss"]
+HARMLESS = ["add", "reorder", "declared rename"]
+EDITS = [*HARMLESS, "default", "remove", "rename", "rename as added", "declared loss"]
 
 
 @pytest.mark.thorough
@@ -308,7 +339,7 @@ async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, 
     for release in map(str, range(12)):
         cls = entity_of(specs, place)
         try:
-            async with started(url, cls) as (system, changed_defaults):
+            async with ActorSystem(url, shards=1, entities=[cls]) as system:
                 values = {each: each.type(next(numbers)) for each in specs}
                 await system.get(cls, release).put({each.name: value for each, value in values.items()})
                 written[release] = {each.identity: value for each, value in values.items()}
@@ -321,7 +352,7 @@ async def test_each_stored_value_keeps_its_meaning_through_generated_edits(url, 
                         name = each.stored_as or each.name
                         if first_defaults.setdefault(name, each.default) != each.default:
                             changed.add(name)
-                assert changed_defaults == changed, edits
+                assert not changed, edits
             running = specs
             names = {each.stored_as or each.name for each in specs}
             if names in schemas:  # The journal cannot tell such a removal from the rollback of a canary.

@@ -1,6 +1,6 @@
 """A datetime keeps its time zone, and a reader that knows no zones gets the same instant and offset."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -45,16 +45,39 @@ def test_every_reader_gets_what_it_understands(time):
     assert repr(msgspec.msgpack.decode(msgspec.msgpack.encode(tagged(time, "")), ext_hook=restored)) == repr(time)
 
 
-@pytest.mark.filterwarnings("error")
-def test_a_zone_that_cannot_be_kept_gives_a_warning():
+class OfAnotherLibrary(tzinfo):
+    """Like a zone of dateutil, it has rules and no ``key``."""
+
+    def __init__(self, name):
+        self._zone = ZoneInfo(name)
+
+    def utcoffset(self, value):
+        return value and self._zone.utcoffset(value.replace(tzinfo=None))
+
+    def dst(self, value):
+        return value and self._zone.dst(value.replace(tzinfo=None))
+
+
+@pytest.mark.verifies("P16")
+def test_a_zone_that_cannot_be_kept_is_refused():
     london = NINE.replace(tzinfo=ZoneInfo("Europe/London"))
-    untyped = Encoding(dict[str, Any], "")
     ENCODING.store(london)
-    untyped.store({"at": NINE.astimezone(ZoneInfo("UTC"))})
-    with pytest.warns(UserWarning, match=r"extras\[...\] is stored .* without its time zone"):
-        untyped.store({"at": london}, "extras")
-    with pytest.warns(UserWarning, match="sealed .* without its time zone"):
-        plaintext_of(NINE, datetime)
+    with pytest.raises(TypeError, match=r"extras\[...\] .* without its time zone"):
+        Encoding(dict[str, Any], "").store({"at": london}, "extras")
+    with pytest.raises(TypeError, match="ZoneInfo"):
+        ENCODING.store(NINE.replace(tzinfo=OfAnotherLibrary("Europe/Berlin")))
+    with pytest.raises(TypeError, match="without its time zone"):
+        Encoding(type(NINE.timetz()), "").store(NINE.timetz())
+    for value in NINE, NINE.replace(tzinfo=OfAnotherLibrary("Europe/Berlin")):
+        with pytest.raises(TypeError, match=r"astimezone\(UTC\)"):
+            plaintext_of(value, datetime)
+
+
+def test_a_zone_that_keeps_one_offset_loses_nothing():
+    Encoding(dict[str, Any], "").store({"at": NINE.astimezone(ZoneInfo("UTC"))})
+    tokyo = NINE.replace(tzinfo=OfAnotherLibrary("Asia/Tokyo"))
+    assert ENCODING.store(tokyo)[1].isoformat() == tokyo.isoformat()
+    assert plaintext_of(NINE.replace(tzinfo=ZoneInfo("Asia/Tokyo")), datetime) == plaintext_of(tokyo, datetime)
 
 
 def test_text_that_looks_like_a_datetime_stays_text():
@@ -73,9 +96,8 @@ def test_an_unknown_zone_is_named():
 
 
 @pytest.mark.parametrize("time", TIMES)
-def test_the_digits_of_a_zone_are_neither_displayed_nor_sealed(time):
+def test_the_digits_of_a_zone_are_not_displayed(time):
     assert decoded(ENCODING.encode(time)) == msgspec.to_builtins(time)
-    assert plaintext_of(time, None) == plaintext_of(datetime.fromisoformat(time.isoformat()), None)
 
 
 class Booked(Event, name="tests.zoned-booking", version=2):

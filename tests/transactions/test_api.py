@@ -349,11 +349,11 @@ async def test_an_event_names_only_the_commands_that_emitted_events(system):
 
 class Caching(Wallet, name="transactions.Caching"):
     def __init__(self) -> None:
-        self.by_version: dict[int, int] = {}
+        self._by_version: dict[int, int] = {}
 
     @query
     def cached(self) -> int:
-        return self.by_version.setdefault(self.version, self.state.cents)
+        return self._by_version.setdefault(self.version, self.state.cents)
 
 
 @pytest.mark.parametrize("key", [None, "t1"])

@@ -18,12 +18,20 @@ from itertools import chain, compress, islice, repeat
 from operator import contains, ne
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import is_same_atom
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.models import dumped_with_deques
 
 _WINDOW: Final = 2_000
+WINDOWS_MAX: Final = 50
 _COLUMNS_MAX: Final = 2_000
 """Only a recursive type has more paths than this."""
+
+encode_roughly: Final = msgspec.msgpack.Encoder(enc_hook=dumped_with_deques).encode
+"""Encodes a state for a comparison. It loses time zones, but is fast, and leaves an ``OrderedDict`` untouched."""
 
 _Read = Callable[[list[Any]], Iterable[Any]]
 
@@ -82,6 +90,21 @@ class Audit:
                 return column.path
             found.append(values)
         return None
+
+
+def find_public_change(encoding: Encoding, one: bytes, other: bytes) -> str | None:
+    """Return the path of a difference between two encoded states that no correct program makes, or ``None``."""
+    try:
+        state = encoding.decode(one)
+        other_state = encoding.decode(other)
+        for turn in range(WINDOWS_MAX):
+            audit = Audit(state, turn)
+            path = audit.find_change(other_state)
+            if path is not None or turn + 1 >= audit.windows:
+                return path
+    except Exception:  # noqa: BLE001 - a state may hold what its types do not allow, and its classes may raise anything
+        return None
+    return None
 
 
 def _readers(cls: Any, holders: list[Any], turn: int) -> Iterator[tuple[str, _Read, int]]:

@@ -174,6 +174,9 @@ class UndoLog:
     def items(self, target: Any) -> Any:
         return _Items(self, target)
 
+    def iterated(self, values: Any) -> Any:
+        return values
+
     def in_place(self, target: Any, name: str, operand: Any) -> Any:
         args = [operand]
         if type(target) not in ATOMS and hasattr(type(target), name):

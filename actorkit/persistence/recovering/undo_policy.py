@@ -69,7 +69,7 @@ class UndoPolicy:
 def is_exact_copy(state: Any) -> bool:
     """Return whether a state that was unpickled is certain to behave as its original did."""
     cls: Any = state.__class__
-    if find_use_of_set_order(cls)[0] or not survives_pickling(cls):
+    if find_use_of_set_order(cls) or not survives_pickling(cls):
         return False
     return find_hidden_value(state) is None
 

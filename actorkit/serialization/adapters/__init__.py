@@ -5,6 +5,6 @@ JSON has base64. So each record is described as a ``TypedDict`` of its fields, w
 from them. All other types and all metadata go to Pydantic unchanged.
 
 ``description`` rewrites the type. ``objects`` adds what Python objects need, and ``json_text`` what JSON needs.
-``events`` and ``recorded`` are variants of ``objects``, for a new event and for a call that a workflow replays.
+``once`` and ``recorded`` are variants of ``objects``, for a new value and for a call that a workflow replays.
 These modules import Pydantic, so they are imported only for a type that has checks.
 """

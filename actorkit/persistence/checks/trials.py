@@ -1,0 +1,200 @@
+"""Fails a command whose event could give another state in a replay, before that event is stored.
+
+``analysis.doubts`` picks the events whose ``@applies`` methods may use a clock, randomness or the order of a set. Such
+an event is first applied to two copies of the state. For the second copy, the clock is decades ahead, and sets have the
+opposite order. Only a difference between the results fails the command, so a method may put the time in a log line, or
+empty a set with ``pop()``. A replay has no trials, so stored events stay readable.
+
+A set of numbers has the same order in each replay of all events, and keeps it here. ``snapshot_audit`` ends the
+snapshots of a type whose results depend on that order.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import date, timedelta
+from decimal import Decimal
+from functools import partial
+from types import FunctionType, MethodType
+from typing import Any, Final
+from uuid import UUID
+
+from actorkit.analysis.doubts import SEEING_ORDER, is_clock, is_draw
+from actorkit.analysis.instrumenting import current, instrumented
+from actorkit.analysis.sources import is_own_module
+from actorkit.errors import DeclarationError
+from actorkit.journal.protocols import NewEvent
+from actorkit.persistence.checks.audit import encode_roughly, find_public_change
+from actorkit.persistence.declaration import EntityType
+from actorkit.serialization import plain
+
+_BYTES_PER_EVENT: Final = 8_000
+"""After a trial that passes with ten times as large a state, the next ten events of that class get none."""
+_LATER: Final = timedelta(days=11_111, hours=7, minutes=17, seconds=23)
+_NUMBERS: Final = (int, float, Decimal, UUID)
+_PARTS_MAX: Final = 100
+
+
+class Trials:
+    """Limits the work that the trials of one node take."""
+
+    def __init__(self) -> None:
+        self._skipped: Counter[tuple[EntityType, type[Any]]] = Counter()
+
+    def check(self, entity_type: EntityType, state: Any, event: Any) -> None:
+        """Raise ``DeclarationError`` if the event gives two different states."""
+        key = entity_type, event.__class__
+        if self._skipped[key]:
+            self._skipped[key] -= 1
+            return
+        self._skipped[key] = try_out(entity_type, state, event) // _BYTES_PER_EVENT
+
+
+def try_out(entity_type: EntityType, state: Any, event: Any) -> int:
+    """Raise ``DeclarationError`` if the event gives two different states. Return the size of the encoded state."""
+    encoding = entity_type.state_encoding
+    _, _, event_encoding, apply = entity_type.emitted[event.__class__]
+    results: list[bytes] = []
+    trials: list[_Trial] = []
+    try:
+        data = encode_roughly(state)
+        for is_second in (False, True):
+            copy = encoding.decode(data)
+            trial = _Trial(copy, is_second=is_second)
+            trials.append(trial)
+            trial.apply(apply, event_encoding.decode(event_encoding.encode(event)))
+            results.append(encode_roughly(copy))
+    except Exception:  # noqa: BLE001 - a state need not be serializable, and the real application reports its own errors
+        return 0
+    what = "draws a random value"
+    if not trials[0].has_drawn:
+        path = _difference(entity_type, *results)
+        if path is None:
+            return len(data)
+        what = f"gives two different values of {path} for one event"
+    remedy = "Take the time, ids and random values in the command, and put them in the event"
+    if trials[1].has_reversed:
+        remedy = "The order of a set differs in each process. Use min(...) or sorted(...), or keep a list or a dict"
+    raise DeclarationError(f"{apply.__qualname__} {what}, so a recovery would give another state. {remedy}")
+
+
+def try_out_defaults(entity_type: EntityType, events: Sequence[NewEvent]) -> None:
+    """Raise ``DeclarationError`` if an entity's first events leave a default in its state that differs each time."""
+    stored = [(number, each.type, each.version, each.payload, 0) for number, each in enumerate(events, 1)]
+    results: list[bytes] = []
+    with suppress(Exception):
+        for _ in range(2):
+            state = entity_type.new_state()
+            entity_type.fold(state, entity_type.name, stored, 0)
+            results.append(encode_roughly(state))
+    if len(results) < 2:
+        return
+    path = _difference(entity_type, *results)
+    if path is not None:
+        raise DeclarationError(
+            f"The default of {path} in {entity_type.state.__qualname__} differs each time, so a recovery would give "
+            "another state. Make it a constant, and set the field from an event"
+        )
+
+
+def _difference(entity_type: EntityType, one: bytes, other: bytes) -> str | None:
+    if one == other:
+        return None
+    encoding = entity_type.state_encoding
+    return find_public_change(encoding, one, other) or find_public_change(encoding, other, one)
+
+
+class _Trial:
+    """Gets the reports of an instrumented ``@applies`` method, in the place of an ``UndoLog``."""
+
+    def __init__(self, state: Any, *, is_second: bool) -> None:
+        self._state = state
+        self.has_drawn = False
+        self.has_reversed = False
+        self._is_second = is_second
+        self._is_seeded = False
+
+    def apply(self, method: Any, event: Any) -> None:
+        outer = current.log
+        current.log = self
+        try:
+            self.call(method)(self._state, event)
+        finally:
+            current.log = outer
+
+    def read(self, target: Any, name: str = "") -> Any:
+        return target
+
+    attribute = items = unknown = read
+
+    def call(self, function: Any) -> Any:
+        """Return what to call in place of ``function``."""
+        if type(function) is MethodType and self._is_own(function.__func__):
+            return MethodType(self.call(function.__func__), function.__self__)
+        if self._is_own(function):
+            return instrumented(function) or function
+        if is_draw(function):
+            self._note_draw(function.__name__)
+        if self._is_second:
+            if is_clock(function):
+                return partial(_later, function)
+            name = getattr(function, "__name__", "")
+            if name == "pop" and self._reverses(getattr(function, "__self__", None)):
+                return partial(_pop_last, function.__self__)
+            if name in SEEING_ORDER:
+                return partial(self._call_in_order, function)
+        return function
+
+    def _is_own(self, function: Any) -> bool:
+        if type(function) is not FunctionType:
+            return False
+        return is_own_module(str(function.__globals__.get("__name__")), self._state.__class__)
+
+    def _note_draw(self, name: str) -> None:
+        """Two draws often agree, so a comparison would miss them. After ``seed`` they are left to the comparison."""
+        if name == "seed":
+            self._is_seeded = True
+        elif not self._is_seeded:
+            self.has_drawn = True
+
+    def _call_in_order(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+        return function(*map(self.iterated, args), **named)
+
+    def in_place(self, target: Any, name: str, operand: Any) -> Any:
+        if type(target) is list:
+            operand = self.iterated(operand)
+        return getattr(operator, name)(target, operand)
+
+    def iterated(self, values: Any) -> Any:
+        if self._is_second and self._reverses(values):
+            return list(values)[::-1]
+        return values
+
+    def _reverses(self, values: Any) -> bool:
+        """Return whether this is a set whose order depends on the process, as that of texts does."""
+        if type(values) not in plain.SETS or len(values) < 2:
+            return False
+        for group in plain.Walk([next(iter(values))], _PARTS_MAX).groups:
+            for held in group.held.values():
+                if any(plain.is_atom(each.__class__) and not isinstance(each, _NUMBERS) for each in held):
+                    self.has_reversed = True
+                    return True
+        return False
+
+
+def _pop_last(members: set[Any]) -> Any:
+    last = list(members)[-1]
+    members.remove(last)
+    return last
+
+
+def _later(clock: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+    now = clock(*args, **named)
+    if isinstance(now, date):
+        return now + _LATER
+    if isinstance(now, int):
+        return now + int(_LATER.total_seconds()) * 10**9
+    return now + _LATER.total_seconds()
