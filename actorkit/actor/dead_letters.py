@@ -14,8 +14,6 @@ class Reason(Enum):
 
     STOPPED = "stopped"
     """The receiver stopped before it could handle the message."""
-    MAILBOX_FULL = "mailbox-full"
-    """An entity's handler sent the message, and the mailbox was full when its reply became durable."""
     STASH_FULL = "stash-full"
     """The receiver wanted to stash the message, and its stash was full."""
 

@@ -124,8 +124,7 @@ class PoolEntity(
         The ``idle`` placements use no slot. The worker will never start the ``returned`` ones, and has given up waiting
         for the runs of the ``expired`` ones.
 
-        A negated token in the reply asks the worker to stop that attempt. The worker confirms by listing it as idle,
-        which a worker of 0.3.0 does after a fixed time.
+        A negated token in the reply asks the worker to stop that attempt. The worker confirms by listing it as idle.
         """
         state, heard, stopping = self.state, self._monitor.heard, self._monitor.stopping
         if offer.id not in heard or round >= heard[offer.id].round:

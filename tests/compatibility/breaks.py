@@ -53,6 +53,7 @@ INTENDED = {
         r"setting SystemSettings\.workflows\.keys_by_arguments: is gone",
     ],
     "`newest_first` is gone": [_parameters(r"ActorSystem\.runs|RunListing", "newest_first")],
+    "`actorkit.actor.Reason.MAILBOX_FULL` is gone": [_gone(r"Reason\.MAILBOX_FULL")],
     "`actorkit runs --older` is gone": [r"cli actorkit runs --older: is gone"],
     "`PersistenceSettings.compact_transactions` is gone": [
         r"setting SystemSettings\.persistence\.compact_transactions: is gone"

@@ -1,7 +1,7 @@
 """SQL that reads the columns which release 0.1.1 stored as JSON, such as those of ``Literal`` fields. Pure.
 
-These columns keep their stored form, because a 0.1.1 process may still read and write them. Views and queries convert
-their values to the base type.
+These columns keep their stored form, because a rebuild fails once retention has removed events. Views and queries
+convert their values to the base type.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ async def _create(layout: Layout, number: int, schema: str, standby: bool, conne
     setup = Setup(connection, url, schema, tables=CROSSING_TABLES, functions=FUNCTIONS)
     if (await setup.open(layout.shards, copy_of=0, read_only=False)).is_new:
         # Home's features are the journal's. The others get theirs now, so that using one later needs only home.
-        # Features since 0.3.0 are marked only at home, so that 0.3.0 can open a journal that does not use them.
+        # The features that heartbeats list are marked only at home.
         features: list[Feature] = [each for each in UNLISTED if number and each not in MARKED_EVERYWHERE]
         rows = dict.fromkeys([meta_name("partitions"), *map(meta_name, features)], 1)
         rows |= {"schema": FEATURES_OFFSET + len(STEPS), ID: layout.id, COUNT: len(layout.urls), NUMBER: number}
