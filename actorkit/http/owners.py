@@ -14,14 +14,14 @@ from actorkit.node import ActorSystem
 
 def add_owner_hint(headers: dict[str, str], system: ActorSystem, cls: type[Any], id: str) -> None:
     """Name this node and, if it knows one, the entity's owner."""
-    headers["Served-By"] = node_token(system.node.incarnation)
+    headers["Served-By"] = _token(system.node.incarnation)
     owner = system.owner_of(cls, id)
     if owner is not None:
-        headers["Entity-Owner"] = node_token(owner.incarnation)
+        headers["Entity-Owner"] = _token(owner.incarnation)
 
 
 @lru_cache(maxsize=1_000)
-def node_token(incarnation: str) -> str:
+def _token(incarnation: str) -> str:
     """Return a name for a node that reveals neither its host nor its incarnation."""
     # A user's test may give the Api a mock of a system, whose incarnation is no string.
     return blake2b(str(incarnation).encode(), digest_size=8).hexdigest()

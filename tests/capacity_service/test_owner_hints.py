@@ -10,10 +10,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from actorkit.cluster import NodeId
 from actorkit.ids import shard_of
 from bench.http.sale_client import Backend, Balancer, post
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http.hints import OwnerHints
+from examples.capacity_service.http.hints import OwnerHints, node_token
 from examples.capacity_service.replay import client as replay_client
 from examples.capacity_service.replay.client import ServiceClient
 from tests.capacity_service.service import Client, serving, settings
@@ -86,6 +87,11 @@ async def test_a_node_that_joins_again_knows_itself_as_the_owner(service: Client
     assert reserved.headers["Pool-Owner"] == reserved.headers["Served-By"] != created.headers["Served-By"]
     available = await service.post("availability", {}, token=reserved.token)
     assert [pool["remaining"] for pool in available.body["pools"]] == [9]
+
+
+def test_a_token_depends_on_the_incarnation_and_not_on_the_name() -> None:
+    assert node_token(NodeId("10.0.0.1:8080", "aa")) == node_token(NodeId("other", "aa"))
+    assert node_token(NodeId("n1", "aa")) != node_token(NodeId("n1", "ab"))
 
 
 def test_hints_are_bounded_and_end_with_a_restart() -> None:

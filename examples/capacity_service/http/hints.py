@@ -9,9 +9,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Hashable
+from functools import lru_cache
+from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
-__all__ = ["NODE_TOKEN_PATTERN", "OWNER_HEADER", "SERVED_BY_HEADER", "OwnerHints"]
+from actorkit.cluster import NodeId
+
+__all__ = ["NODE_TOKEN_PATTERN", "OWNER_HEADER", "SERVED_BY_HEADER", "OwnerHints", "node_token"]
 
 N = TypeVar("N", bound=Hashable)
 
@@ -20,6 +24,12 @@ SERVED_BY_HEADER: Final = "Served-By"
 NODE_TOKEN_PATTERN: Final = r"^[A-Za-z0-9_-]{1,64}\Z"  # noqa: S105 - not a secret
 POOLS_MAX: Final = 200_000
 """The number of pools whose owners a client remembers; about 250 bytes each."""
+
+
+@lru_cache(maxsize=1_000)
+def node_token(node: NodeId) -> str:
+    """Return a node's token. It depends only on the random incarnation, because the name may be a host's."""
+    return blake2b(node.incarnation.encode(), digest_size=8).hexdigest()
 
 
 class OwnerHints(Generic[N]):

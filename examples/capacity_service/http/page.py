@@ -17,11 +17,11 @@ import msgspec
 from aiohttp import web
 
 from actorkit import ActorSystem
-from actorkit.http.owners import node_token
 from actorkit.operations import is_local, members_of
 from actorkit.readmodel import Changes, View, between
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
+from examples.capacity_service.http.hints import node_token
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
 
 __all__ = ["FILES", "PROGRAM", "PageState", "serve_file"]
@@ -152,7 +152,7 @@ class PageState:
                 "status": shown.status,
                 "http": shown.http,
                 "operations": shown.operations,
-                "served_by": node_token(shown.incarnation),
+                "served_by": node_token(member.node),
                 "pass": page_pass(shown.incarnation),
             }
             for member, shown in zip(members, members_of(members).members, strict=True)
