@@ -48,7 +48,11 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
 
 def test_a_property_that_returns_a_callable_is_compared_like_a_method():
     signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
-    method = surface.released()["name actorkit:RunReference.signal"]
+
+    async def as_method(self, signal, *, about=None, start=None):
+        pass
+
+    method = described(as_method)["name actorkit:f"]
     assert list(surface.entry_breaks(method, signal)) == []
     method["parameters"].append(["urgent", "keyword_only", "optional"])
     assert list(surface.entry_breaks(method, signal)) == ["the parameter urgent is gone"]
