@@ -20,10 +20,10 @@ def meant_file(written: str, what: str, decode: Callable[[str], str] = str) -> s
         what: The database, for messages, such as ``"journal"``.
         decode: Decodes the escapes of the path. Escaped text is never stray.
     """
-    if os.path.lexists(decode(written)):
-        return decode(written)
     # A path may begin with white space or a quote, because the URL's scheme stands before it.
     path = tidied(f"/{written}")[1:]
+    if path != written and os.path.lexists(decode(written)):
+        return decode(written)
     for each in (PurePath(path), *PurePath(path).parents):
         why = why_no_new_name(each.name)
         if why is not None and not os.path.lexists(decode(str(each))):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, OLDEST_CLUSTER_RELEASE, PROJECT, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
@@ -26,10 +26,10 @@ def turn(release, directory):
     return done.stdout.splitlines()
 
 
-@pytest.mark.parametrize("release", ["0.2.0", OLDEST_CLUSTER_RELEASE])
+@pytest.mark.parametrize("release", ["0.2.0", PREVIOUS_RELEASE])
 def test_requests_tool_calls_and_closures_are_replayed_after_an_upgrade_and_a_supported_rollback(tmp_path, release):
     released = unpack_release(release, tmp_path / release)
     assert turn(released, tmp_path) == ["looked up 1", "waiting"]
     assert turn(PROJECT, tmp_path) == ["looked up 2", "waiting"]
-    finishing = released if release in CLUSTER_RELEASES else PROJECT
+    finishing = released if release == PREVIOUS_RELEASE else PROJECT
     assert turn(finishing, tmp_path) == ["looked up 3", "01 02 03"]

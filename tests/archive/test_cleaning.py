@@ -35,7 +35,7 @@ from tests.archive.kit import (
     segment_files,
 )
 from tests.archive.model import STREAMS, Killed, append_some, compare, dying
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.replication.kit import cli
 from tests.support.tiers import slow_after
 
@@ -334,7 +334,7 @@ async def test_a_cleaned_archive_can_be_read_after_a_rollback(store, url, cold, 
     for stream in ("run/a", "run/b", "run/c"):
         await remove(store, stream)
     assert (await run_on(1, store, cold, **AT_ONCE)).deleted_files == 3
-    released = unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "released")
+    released = unpack_release(PREVIOUS_RELEASE, tmp_path / "released")
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", OLD_READER, url, cwd=released, stdout=asyncio.subprocess.PIPE
     )

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import asyncpg
 import pytest
 
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.docs.pages import PROJECT, save_files
 from tests.support.redis_server import redis_server
 from tests.support.waiting import block_until
@@ -218,9 +218,9 @@ async def main():
 actorkit.run(main())
 """
     (tmp_path / "old.py").write_text(old + serve)
-    released = {"PYTHONPATH": str(unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "release"))}
+    released = {"PYTHONPATH": str(unpack_release(PREVIOUS_RELEASE, tmp_path / "release"))}
     with site.running("old.py", environment=released, stdout=subprocess.PIPE) as node:
-        assert node.stdout.readline().decode().strip() == OLDEST_CLUSTER_RELEASE
+        assert node.stdout.readline().decode().strip() == PREVIOUS_RELEASE
         assert site.output(f"""{WARM_UP}
 events = client.events(Product, "tea", timeout_s=30)
 for count in (1, 2):

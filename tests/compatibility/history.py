@@ -27,10 +27,8 @@ COMMITS = {
     "0.9.0": "d90a82e0",
 }
 """The commit of each release."""
-CLUSTER_RELEASES = ("0.9.0",)
-"""The releases whose nodes can share a cluster with the working tree, or be rolled back to, oldest first."""
-OLDEST_CLUSTER_RELEASE = CLUSTER_RELEASES[0]
-PREVIOUS_RELEASE = CLUSTER_RELEASES[-1]
+PREVIOUS_RELEASE = list(COMMITS)[-1]
+"""The only release whose nodes can share a cluster with the working tree, or be rolled back to."""
 
 
 def with_previous(*releases):

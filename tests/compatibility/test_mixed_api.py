@@ -9,14 +9,14 @@ from actorkit import ActorSystem
 from actorkit.http import Allow, Api, ApiSettings
 from tests.compatibility import approved_orders
 from tests.compatibility.approved_orders import Approval, approved_order
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.old_programs import old
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("release", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, name="new", owns=False)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.processes.nodes import processes
 from tests.processes.rolling_upgrades import Cluster, everything_was_done_once
 
@@ -18,7 +18,7 @@ pytestmark = [
 @pytest.mark.cpu_max_s(50)
 @pytest.mark.long_cases("*-sqlite")
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-@pytest.mark.parametrize("version", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("version", [PREVIOUS_RELEASE])
 async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, version, engine, request):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:

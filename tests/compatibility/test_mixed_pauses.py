@@ -10,7 +10,7 @@ from actorkit import ActorSystem, Worker
 from actorkit.limits import read_limit
 from actorkit.workers import read_pool
 from tests.compatibility import paused_queues as app
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old
 from tests.compatibility.mixed_queues import queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
@@ -38,7 +38,7 @@ async def waiting_in(system, kind, name):
 )
 async def test_queued_runs_wait_for_the_resume_and_block_no_other_workflow(tmp_path, url, pausing):
     app.EFFECTS.clear()
-    async with old(unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "old"), inspect.getsource(app), url) as node:
+    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "old"), inspect.getsource(app), url) as node:
         assert node.ready, node.said
         on_old = partial(call_old, node)
 

@@ -10,7 +10,7 @@ from actorkit.workers import read_pool
 from actorkit.workflow.per_node import worker_links
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from tests.compatibility import paused_queues as app
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_queues import is_on_new, queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
@@ -27,7 +27,7 @@ pytestmark = [
 
 
 @pytest.mark.cpu_max_s(12)
-@pytest.mark.parametrize("release", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 async def test_tickets_return_to_either_release_and_from_either_even_if_the_call_is_lost(
     tmp_path, url, monkeypatch, release
 ):

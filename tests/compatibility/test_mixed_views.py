@@ -8,7 +8,7 @@ import pytest
 
 from actorkit import ActorSystem
 from tests.compatibility import shared_tills
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, viewed
@@ -20,7 +20,7 @@ METHOD = "def cents(self) -> int:\n        return "
 
 
 @pytest.mark.verifies("P6")
-@pytest.mark.parametrize("release", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     negated = inspect.getsource(shared_tills).replace(METHOD, METHOD + "-")
@@ -43,7 +43,7 @@ async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tm
         await shows(viewed_on_old, dict.fromkeys(kept, -4))
 
 
-@pytest.mark.parametrize("release", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 async def test_an_older_node_joins_and_takes_over_the_views(tmp_path, release):
     url = f"sqlite:///{tmp_path}/journal.db"
     ids = [f"t{number}" for number in range(8)]

@@ -10,7 +10,7 @@ from actorkit.limits import entity as limits
 from actorkit.limits import read_limit
 from actorkit.workflow.storage import transitions
 from tests.compatibility import owned_steps
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_runs import ON_EACH_ENGINE, shown
 from tests.compatibility.old_programs import old
 from tests.compatibility.owned_steps import lock, mixed_locked, mixed_parent, mixed_push
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.old_release, *ON_EACH_ENGINE]
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    return unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path_factory.mktemp("old"))
+    return unpack_release(PREVIOUS_RELEASE, tmp_path_factory.mktemp("old"))
 
 
 async def test_an_old_node_continues_paused_queues_and_children(released, url, monkeypatch):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release, with_previous
 
 pytestmark = pytest.mark.slow
 
@@ -43,5 +43,5 @@ def test_a_program_with_a_workflow_keeps_its_digest(release, tmp_path):
     released = unpack_release(release, tmp_path / release)
     assert programs_known(released, "before") == 1
     assert programs_known(Path(__file__).parents[2], "upgraded") == 1
-    if release in CLUSTER_RELEASES:
+    if release == PREVIOUS_RELEASE:
         assert programs_known(released, "rolled back") == 1

@@ -9,7 +9,7 @@ import pytest
 from actorkit import ActorSystem
 from actorkit._postgres.succession import EPOCH_STEP
 from tests.compatibility import shared_tills
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, transfer, viewed
@@ -29,7 +29,7 @@ def is_recorded(server):
 async def test_both_releases_share_views_although_the_old_node_has_reconnected_first(tmp_path):
     with running_server() as server:
         program = inspect.getsource(shared_tills)
-        async with old(unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "old"), program, server.url) as node:
+        async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "old"), program, server.url) as node:
             assert node.ready, node.said
             async with ActorSystem(server.url, name="new", shards=SHARDS, settings=SETTINGS) as system:
                 await until(lambda: system.region.served_shards)

@@ -9,7 +9,7 @@ from actorkit.sharding.placement import place
 from actorkit.testing.checkers import check_linearizable, render
 from examples.capacity_service.checks.model import PoolModel
 from tests.capacity_service.shop import Shop
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.processes.callers import pools_of_all_shards
 from tests.processes.nodes import processes
 from tests.processes.shop_front import Balancer, final_contents, restart
@@ -67,7 +67,7 @@ async def check_hints(nodes, pools):
 
 @pytest.mark.verifies("P16")
 @pytest.mark.long_cases("sqlite")
-@pytest.mark.parametrize("version", CLUSTER_RELEASES)
+@pytest.mark.parametrize("version", [PREVIOUS_RELEASE])
 async def test_a_deploy_and_its_rollback_fail_no_request(tmp_path, url, version):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, NAMES, journal=url) as nodes:

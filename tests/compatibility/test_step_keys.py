@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release, with_previous
 from tests.docs.pages import PROJECT
 
 pytestmark = pytest.mark.slow
@@ -100,7 +100,7 @@ async def test_open_steps_keep_their_scoped_keys_through_an_upgrade_and_a_suppor
     begun = await keys(release, url, "forever begin old")
     continued = await keys(PROJECT, url, "forever begin old new loop")
     assert continued["old"] == begun["old"]
-    finishing = release if version in CLUSTER_RELEASES else PROJECT
+    finishing = release if version == PREVIOUS_RELEASE else PROJECT
     assert await keys(finishing, url, "forever finish old new loop") == continued
 
 

@@ -12,7 +12,7 @@ from actorkit import ActorSystem, SystemSettings
 from actorkit.cluster import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, child_key, key, on
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
 from tests.support.waiting import PATIENCE_S, until
@@ -128,7 +128,7 @@ async def test_a_version_with_child_rows_applies_the_deletions_that_a_release_ha
     rows = "SELECT id, what FROM items ORDER BY id, what"
     async with (
         ActorSystem(journal, shards=2) as system,
-        old_process(OLDEST_CLUSTER_RELEASE, tmp_path, journal, url) as old_caught_up,
+        old_process(PREVIOUS_RELEASE, tmp_path, journal, url) as old_caught_up,
     ):
         for id, what in [("a", "tea"), ("a", "jam"), ("b", "a")]:
             await system.get(Box, id).put(1, what)
@@ -148,7 +148,7 @@ async def test_a_new_version_is_complete_beside_an_old_node_and_is_shown_when_th
     shown = "SELECT version FROM actorkit_projection WHERE shown"
     async with AsyncExitStack() as stack:
         start = stop = await stack.enter_async_context(
-            old_process(OLDEST_CLUSTER_RELEASE, tmp_path, journal, url, "as a node")
+            old_process(PREVIOUS_RELEASE, tmp_path, journal, url, "as a node")
         )
         await start()
         system = ActorSystem(journal, name="new", shards=2, entities=[Box], settings=PATIENT)
@@ -181,7 +181,7 @@ async def test_the_view_comes_back_for_an_old_node_and_switches_when_that_has_go
             for number in range(8):
                 await system.get(Box, f"box-{number}").put(1)
             await tables.caught_up(items, deadline_s=PATIENCE_S)
-            async with old_process(OLDEST_CLUSTER_RELEASE, tmp_path, journal, url, "as a node") as next_step:
+            async with old_process(PREVIOUS_RELEASE, tmp_path, journal, url, "as a node") as next_step:
                 await next_step()
                 await until(lambda: ask(tables, "SELECT 1 FROM actorkit_projection WHERE shown AND version = 1"))
                 assert await ask(tables, "SELECT sum(n) FROM items WHERE status = 'paid'") == [(8,)]

@@ -13,7 +13,7 @@ from actorkit.limits import read_limit
 from actorkit.limits.control import LimitControl
 from actorkit.limits.rules import DECLARED
 from actorkit.schedules import list_schedules
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.old_programs import opened
 from tests.schedules import released_node
 from tests.schedules.released_node import sched_released, schedules
@@ -61,7 +61,7 @@ async def replaces_schedules_and_expires_a_hold(system, monkeypatch):
 
 
 async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_path, monkeypatch):
-    release, url = unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
+    release, url = unpack_release(PREVIOUS_RELEASE, tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, schedules=schedules("kept", "added"))
     try:
         async with old_node(release, url, "kept", "dropped"):

@@ -17,7 +17,7 @@ from actorkit.http import Allow, Api
 from actorkit.journal.archive.archiver import archive_journal
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from tests.cli.kit import command as cli
-from tests.compatibility.history import OLDEST_CLUSTER_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.diff.repository import SHOP, Repository
 from tests.readmodel.rooms import started
 from tests.retention.kit import faults_of
@@ -277,7 +277,7 @@ if __name__ == "__main__":
 @pytest.mark.heavy
 @pytest.mark.old_release
 async def test_keys_match_after_a_rollback(database, tmp_path):
-    released = unpack_release(OLDEST_CLUSTER_RELEASE, tmp_path / "released")
+    released = unpack_release(PREVIOUS_RELEASE, tmp_path / "released")
     program = {"__name__": "program"}
     exec(KEYED_CALLS, program)
     async with node(database.url) as system:

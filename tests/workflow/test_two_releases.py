@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, PROJECT, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,7 @@ def test_runs_of_0_2_0_are_finished(tmp_path):
 
 @pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("starts", ["the release", "the working tree"])
-@pytest.mark.parametrize("release", with_previous(*CLUSTER_RELEASES))
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, release, starts):
     released = unpack_release(release, tmp_path / release)
     first, second = (released, PROJECT) if starts == "the release" else (PROJECT, released)
