@@ -17,7 +17,7 @@ POOL_TYPE: Final = "actorkit.pool"
 UNREACHABLE_LEASES: Final = 5
 """A worker that is a member of the cluster loses a step when it has been out of reach for this many leases."""
 MAY_RUN: Final = 0
-"""Among the ids of a ``leave``, says that their attempts may still be running. A pool of 0.3.0 ignores it."""
+"""Among the ids of a ``leave``, says that their attempts may still be running."""
 _IDS_PER_MESSAGE: Final = 1_000
 
 

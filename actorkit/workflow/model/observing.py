@@ -18,7 +18,7 @@ class Observer(Protocol):
         """Handle the end of a run.
 
         A nonzero ``seed`` means that the history with this random seed has ended. The run itself may have restarted.
-        Before a pause, a limit first gets the negated seed, which a limit of 0.3.0 ignores.
+        Before a pause, a limit first gets the negated seed.
         """
 
     def run_continues(self, run: str, probe: int) -> None:

@@ -1,7 +1,7 @@
 """The copy of the list of paused workflows at home, for nodes that start while the list's partition is down.
 
 The owner of shard 0 stores the copy as a snapshot, with that shard's epoch as its sequence. Only the owner at the next
-epoch relies on it. Any other owner in between may have been of release 0.3.0, which pauses without updating the copy.
+epoch relies on it. Any other owner in between may have changed the list without updating the copy.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ import pytest
 
 from actorkit import Limit, Rejected, Rule, Run, RunCancelled, Worker, Workers, step, workflow
 from actorkit.errors import DeclarationError
+from actorkit.workflow.per_node.pauses import Pauses
 from tests.workflow.kit import (  # noqa: F401
     Approval,
     act,
@@ -288,3 +289,22 @@ async def test_a_wake_up_from_the_cache_gives_a_step_no_new_attempts(actor_syste
     async with Worker(system, {"pauses-pool": 1}):
         await reaches(run, "held")
     assert effects == ["pay", "pay", "a"]
+
+
+async def test_a_pause_survives_a_restart_although_a_fail_over_has_lost_the_journals_mark(actor_system, monkeypatch):
+    system = await actor_system()
+    spread = Pauses._spread
+
+    async def lose_the_mark(pauses, *arguments):
+        monkeypatch.undo()
+        system.store._features.discard("steering")
+        del system.region.services.features._used["steering"]
+        await spread(pauses, *arguments)
+
+    monkeypatch.setattr(Pauses, "_spread", lose_the_mark)
+    await system.pause(two, "incident")
+    system = await restarted(actor_system, system)
+    run = system.get(two, "a")
+    await run.start()
+    await reaches(run, "paused")
+    assert effects == []
