@@ -114,6 +114,23 @@ async def test_a_task_cannot_keep_a_command_of_a_rejected_transaction(actor_syst
     assert await system.get(Wallet, "shop").balance() == 0
 
 
+async def test_a_transaction_does_not_commit_without_the_refused_command_of_its_task(actor_system):
+    system = await actor_system(Wallet)
+    buyer = system.get(Wallet, "buyer")
+    await buyer.deposit(5)
+    tasks = []
+
+    async def pay(tx):
+        tx.add(tx.get(Wallet, "buyer").withdraw(5))
+        tasks.append(asyncio.create_task(system.get(Wallet, "shop").deposit(5)))
+
+    with pytest.raises(TypeError, match="without tx"):
+        await system.transact(pay)
+    with pytest.raises(TypeError, match="without tx"):
+        await tasks[0]
+    assert await buyer.balance() == 5
+
+
 async def test_calls_through_tx_beside_it_and_after_it_are_allowed(actor_system):
     system = await actor_system(Wallet)
     wallet = system.get(Wallet, "a")
