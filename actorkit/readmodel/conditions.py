@@ -18,7 +18,7 @@ class Anything(Enum):
 
 
 ANY: Final = Anything.ANY
-"""The condition that every entry meets, for an optional filter: `view.select(tags=tag or ANY)`."""
+"""The condition that every entry meets, for an optional filter: `view.select(tags=ANY if tag is None else tag)`."""
 
 
 class Range(NamedTuple):
