@@ -276,7 +276,7 @@ class _Stored(ShardedActor, Generic[S]):
     def remind(self, name: str, call: object, *, after: timedelta | None = None, at: datetime | None = None) -> None:
         """Schedules one of this actor's commands, with the arguments of `PersistentActor.remind`.
 
-        In `started`, `after=` keeps the time of a pending reminder of this name.
+        In `started`, `after=` does not put off a pending reminder of this name.
         """
         activation = self.__activation__
         assert activation.stored is not None

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from actorkit.errors import CallError, JournalError, OutcomeUnknown, Overloaded, Unavailable, ValueTooLarge
 from actorkit.journal.protocols import NewEvent, Reminder
-from actorkit.journal.reading.browsing import browser_of
+from actorkit.journal.reading.browsing import reminders_of
 from actorkit.journal.records import PendingRow
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
@@ -30,7 +30,6 @@ from actorkit.sharding.shard import Shard
 
 _log = get_logger("actorkit.sharded")
 _RETRY_S: Final = 0.25
-_PENDING_MAX: Final = 100_000
 _SAVE_TIMER: Final = "actorkit.save"
 _UNKNOWN: Final = b""
 """Stands for a state that cannot be encoded, or for a stored state that is in doubt."""
@@ -197,6 +196,12 @@ class StoredState:
             self._return_to(self._before_turn)
         return fault
 
+    def check_start(self) -> Exception | None:
+        """Like ``check_turn``, but let ``started`` enlarge a stored state. Else no call could shrink a full one."""
+        if self.exists:
+            self._max_bytes = max(self._max_bytes, min(len(self._encoded()), _LAST_SAVE_MAX_BYTES))
+        return self.check_turn()
+
     def _fault(self, encoded: bytes) -> Exception | None:
         """Return why the state cannot be saved. The checks of the user's classes may raise anything."""
         encoding = self._type.state_encoding
@@ -350,7 +355,7 @@ class StoredState:
         home = self._instance.home
         stream = f"{self._type.name}/{home.pid.id}"
         try:
-            return await browser_of(home.services.store).outgoing(stream, limit=_PENDING_MAX)
+            return await reminders_of(home.services.store, stream)
         except JournalError as error:
             raise Unavailable(stream, f"its reminders cannot be read: {error}") from error
 

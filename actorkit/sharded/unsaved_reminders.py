@@ -17,6 +17,7 @@ from actorkit.journal.protocols import Reminder
 from actorkit.journal.records import PendingRow
 from actorkit.persistence.messages import RING_NAME
 from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharded.turn import TurnKind
 
 _REMINDERS_MAX_BYTES: Final = 400_000
@@ -70,20 +71,23 @@ class UnsavedReminders:
         return any(each.name == name and end not in self.from_start for end, each in self.changes.items())
 
     def keep_times(self, pending: list[PendingRow]) -> None:
-        """Give the changes of ``from_start`` the times of the stored reminders that they would replace."""
-        rows = {row.name: row for row in pending if not row.is_message}
+        """Keep the changes of ``from_start`` from putting stored reminders off, or resetting their retries."""
+        rows = {row.name: row for row in pending}
+        last_ends = {change.name: end for end, change in self.changes.items()}
         now_us = self._home.services.clock.wall_us()
         for end in sorted(self.from_start & self.changes.keys()):
             change = self.changes[end]
             row = rows.get(change.name)
             if row is None:
                 continue
-            if row.tries or row.due_us <= now_us:
-                # Its delivery is on its way, or waits for a retry. That delivery sets the next reminder.
+            tries = _tries_of(row)
+            if row.due_us <= now_us:
+                # Its delivery is on its way, and sets the next reminder, unless a handler has changed that since.
                 del self.changes[end]
-                self.deferred[change.name] = change
-            else:
-                call = replace(decode_stored_reminder(change.call), time_us=row.due_us)
+                if last_ends[change.name] == end:
+                    self.deferred[change.name] = change
+            elif tries or row.due_us < change.at_us:
+                call = replace(decode_stored_reminder(change.call), time_us=row.due_us, tries=tries)
                 self.changes[end] = Reminder(change.name, row.due_us, encode_stored_call(call))
         self.from_start.clear()
 
@@ -117,3 +121,11 @@ class UnsavedReminders:
     def _is_starting(self) -> bool:
         turn = self._home.turn
         return turn is not None and turn.kind is TurnKind.STARTED
+
+
+def _tries_of(reminder: PendingRow) -> int:
+    """Return the number of failed deliveries. A reminder has it in its call, and only a message in its row."""
+    try:
+        return decode_stored_reminder(reminder.call).tries
+    except UNDECODABLE:
+        return 0

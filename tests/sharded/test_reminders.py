@@ -11,6 +11,7 @@ import pytest
 import actorkit
 from actorkit import ActorSystem, CallError, Rejected, ShardedActor, State, StateActor, SystemSettings, command, query
 from actorkit.errors import ActorFailed
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.memory import MemoryJournal
 from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.sharding.settings import ShardingSettings
@@ -406,3 +407,64 @@ async def test_slow_reminders_have_a_limit_of_their_own_and_delay_no_entity():
         await asyncio.sleep(60)
         assert sorted(map(int, begun)) == list(range(20))
         assert system.relay.under_way == 0
+
+
+async def test_a_start_brings_a_pending_reminder_forward(system):
+    room = system.get(Room, "r")
+    await room.add_later("a", 1, 100 * IDLE_S)
+    await asyncio.sleep(2 * IDLE_S)
+    hooks["started"] = lambda actor: actor.remind("a", actor.add(2), after=SOON)
+    await room.read()
+    assert await items_after(2, room) == [2]
+
+
+@pytest.mark.parametrize(("change", "items"), [("cancel", []), ("replace", [3])])
+async def test_a_handlers_change_outlasts_the_reminder_that_the_start_has_left_to_a_delivery(system, change, items):
+    async def start_while_it_falls_due(actor):
+        actor.remind("a", actor.add(2), after=5 * SOON)
+        await asyncio.sleep(2)
+
+    room = system.get(Room, "r")
+    await room.add_later("a", 1, 2 * IDLE_S)
+    await asyncio.sleep(2 * IDLE_S - 1)
+    hooks["started"] = start_while_it_falls_due
+    if change == "cancel":
+        await room.cancel("a")
+    else:
+        await room.add_later("a", 3, 10)
+    assert await items_after(20, room) == items
+
+
+async def test_a_failing_reminder_backs_off_although_each_start_sets_it(system):
+    tries = []
+
+    async def started(actor):
+        actor.remind("a", actor.do("ring"), after=timedelta(minutes=10))
+        await asyncio.sleep(0.1)  # The relay has stored the retry by then.
+
+    def fail(actor):
+        tries.append(1)
+        raise ValueError("broken")
+
+    hooks.update(started=started, ring=fail)
+    await system.get(Room, "r").read()
+    await asyncio.sleep(600 + 100)
+    assert len(tries) == 7  # After 0, 1, 3, 7, 15, 31 and 63 seconds.
+
+
+async def test_a_start_reads_only_the_reminders_of_its_shard(system, monkeypatch):
+    hooks["started"] = lambda actor: actor.remind("a", actor.add(1), after=timedelta(hours=1))
+    room = system.get(Room, "r")
+    await room.add(1)
+    await asyncio.sleep(2 * IDLE_S)
+    read_due = system.store.read_due
+    searched = []
+
+    def noting(shards, *, until_us, **options):
+        if until_us == INT64_MAX:
+            searched.extend(shards)
+        return read_due(shards, until_us=until_us, **options)
+
+    monkeypatch.setattr(system.store, "read_due", noting)
+    await room.add(2)
+    assert len(searched) == 1

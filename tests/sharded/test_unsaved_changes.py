@@ -91,6 +91,21 @@ async def test_a_state_that_is_stored_beyond_the_limit_loads_and_grows_no_furthe
     assert await room.add(3) == [1, 3]
 
 
+@pytest.mark.parametrize("size", [255_900, 280_000])
+async def test_a_start_that_enlarges_a_full_state_lets_calls_shrink_it(system, size):
+    hooks.update(stopped=set_title(size * "x"), shrink=set_title(""))
+    room = system.get(Room, "r")
+    await room.add_unsaved(1)
+    await asyncio.sleep(IDLE_S + 1)
+    del hooks["stopped"]
+    hooks["started"] = lambda actor: actor.state.items.extend(200 * [2])
+    assert len((await room.read()).items) == 201
+    with pytest.raises(ActorFailed, match="256,000"):
+        await room.do("started")
+    await room.do("shrink")
+    assert (await after_a_restart(room)).title == ""
+
+
 async def test_a_timer_and_the_stop_hook_save_only_changes(system, monkeypatch):
     monkeypatch.setattr("tests.sharded.rooms.tokens", repeat(0))
     hooks.update(started=lambda actor: actor.timers.every("save", 1, actor.save), stopped=lambda actor: actor.save())

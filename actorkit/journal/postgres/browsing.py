@@ -72,10 +72,14 @@ _NEWEST_RUNS: Final = """
 
 
 class PostgresBrowser:
-    """The ``Browser`` of a PostgreSQL journal."""
+    """The ``Browser`` of a PostgreSQL journal.
 
-    def __init__(self, connections: Connections) -> None:
+    ``outgoing`` uses the general connections, because a sharded actor's save must not wait for an operator's search.
+    """
+
+    def __init__(self, connections: Connections, general: Connections) -> None:
         self._read = connections.read
+        self._general = general
         self._has_links = False
 
     async def count_streams(self) -> dict[str, int]:
@@ -94,7 +98,8 @@ class PostgresBrowser:
         return list(map(_pending, rows[:limit]))
 
     async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
-        rows = [row for statement in _PENDING[:2] for row in await self._read(statement, stream.encode(), limit)]
+        read = self._general.read
+        rows = [row for statement in _PENDING[:2] for row in await read(statement, stream.encode(), limit)]
         return list(map(_pending, rows[:limit]))
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:

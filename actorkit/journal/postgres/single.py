@@ -111,7 +111,7 @@ class SingleStore(ComposedStore):
         gap_tables = PostgresGapTables(general)
         database.pool.warm_up = appender.warm_up
         self._appender: Appender = appender
-        self._browser: Browser = PostgresBrowser(database.browsing)
+        self._browser: Browser = PostgresBrowser(database.browsing, general)
         self._inbox: Inbox = PostgresInbox(general, inbox_channel)
         files = sealed_files(settings.lock_directory, self.secret)
         self._members = PostgresMembers(database.members, files, appender.acknowledged)

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from heapq import nlargest
 from typing import Final
 
+from actorkit.ids import shard_of
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
@@ -25,6 +26,17 @@ def browser_of(store: Store) -> Browser:
     """Return the store's own ``Browser`` (searches for operators), or a ``PagingBrowser`` if it has none."""
     own = parts_of(store).browser
     return PagingBrowser(store) if own is None else own
+
+
+async def reminders_of(store: Store, stream: str) -> list[PendingRow]:
+    """Return the pending reminders of a stream. A store without a ``Browser`` reads those of its whole shard."""
+    own = parts_of(store).browser
+    if own is None:
+        page = await store.read_due([shard_of(stream, store.shards)], until_us=INT64_MAX, limit=_DUE_MAX, skip=())
+        rows = [row for due in page.items if due.stream == stream for row in _rows(due)]
+    else:
+        rows = await own.outgoing(stream, limit=_DUE_MAX)
+    return [row for row in rows if not row.is_message]
 
 
 async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX) -> int:
