@@ -94,7 +94,13 @@ class Child:
         """Leave a start alone that ``wait`` or a compensation needs."""
         if not start.is_needed and not self._execution.is_closed:
             start.is_needed = True
-            self._execution.loop.clean_up(self._wind_up(start))
+            self._execution.loop.clean_up(self._wind_up_unless_repeated(start))
+
+    async def _wind_up_unless_repeated(self, start: Step[Any]) -> None:
+        """A parent that has repeated the start meanwhile still wants the child."""
+        await start.wait_for_outcome()
+        if self._execution.started.get(self._pid) is start:
+            await self._wind_up(start)
 
     async def _wind_up(self, started: Step[Any] | None) -> None:
         if started is not None:

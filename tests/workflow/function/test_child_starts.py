@@ -117,6 +117,27 @@ async def test_an_abandoned_start_spares_the_run_of_another_caller(actor_system,
     assert effects == ["shipped"]
 
 
+@workflow(name="starts-impatient")
+async def impatient(run: Run, limits_s: list[float]) -> None:
+    for limit_s in limits_s:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                await run.get(shipment, run.id).start()
+    await run.wait(bool)
+
+
+@pytest.mark.parametrize(("limits_s", "phase"), [([0.001, 60], "done"), ([0.001, 0.001], "refused")])
+async def test_the_last_of_repeated_starts_decides_whether_the_child_goes_on(
+    actor_system, slow_starts, limits_s, phase
+):
+    system = await actor_system()
+    await system.get(impatient, "o").start(limits_s)
+    await reaches(system.get(shipment, "o"), phase)
+    run = (await restarted(actor_system, system)).get(impatient, "o")
+    await run.signal(True)
+    await reaches(run, "done")
+
+
 @workflow(name="starts-bill")
 async def bill(run: Run) -> int:
     await act("billed")
