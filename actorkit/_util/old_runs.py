@@ -4,4 +4,4 @@ from contextvars import ContextVar
 from typing import Final
 
 is_in_old_run: Final = ContextVar("actorkit_is_in_old_run", default=False)
-"""True in the function of a run with replay rules up to 5. It may test a call for truth, and drop a time zone."""
+"""True in the function and the steps of a run with replay rules up to 5. They may test calls, and drop time zones."""

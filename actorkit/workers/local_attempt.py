@@ -73,6 +73,7 @@ class LocalAttempt:
         """True if the attempt was stopped or has timed out."""
         self.scope = scope = Attempt(call.run, call.step, call.attempt, lambda: None)
         scope.progress, scope.on_progress, scope.reason = call.progress, self._progress, call.reason
+        scope.is_of_old_run = call.is_of_old_run
         if call.timeout_s is not None:
             scope.limit = TimeLimit(call.timeout_s, services.settings.open_timeout_s, self.cancel)
             scope.limit.on_set = on_limit

@@ -1,7 +1,7 @@
 """Notices a call that a workflow function or a step makes, and drops without having awaited it.
 
-Only a call that its task drops before the next ``await`` counts. A later drop proves no mistake: the code may have
-kept the call for a case that never came, or a cancelled task may have held it.
+Only a call that its task drops alone, before the next ``await`` and the next call, counts. Another drop proves no
+mistake: the code may have kept the call for a case that never came, or a cancelled task may have held it.
 """
 
 from __future__ import annotations
@@ -11,19 +11,20 @@ import sys
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial, wraps
 from types import CoroutineType
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
-from actorkit._util.coroutine_like import looks_async
+from actorkit._util.coroutine_like import CoroutineLike, looks_async
 from actorkit._util.nested_loops import current_loop
+from actorkit._util.old_runs import is_in_old_run
 from actorkit.errors import HoldRun, Rejected
-from actorkit.persistence.calls import unsent_watcher
+from actorkit.persistence.calls import Call, unsent_watcher
 from actorkit.workflow.model.failures import mark_permanent
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-_Moment: TypeAlias = tuple[int, int]
-"""A turn and the id of a task."""
+_Moment: TypeAlias = tuple[int, int, int]
+"""A turn, the id of a task, and the number of calls so far."""
 
 _AWAIT_IT: Final = "Write await before it, or call its close() if it should not run."
 _RUN_IT: Final = "A plain def cannot await it. Pass it to asyncio.run(...), or make the step async."
@@ -43,16 +44,21 @@ class DroppedCalls:
     """The owner raises this number whenever its tasks wait."""
     call = ""
     """The first dropped call that counts, if any."""
+    can_await = True
+    """False in a ``def`` step. It cannot keep calls for a later ``await``, so those that it drops together count."""
+    _made = 0
     _is_from_handler = False
     _dropped_at: _Moment | None = None
     _kept_until: _Moment | None = None
 
     def watch(self) -> Callable[[str], None]:
         """Return the function that reports a call which is made now, if that call is dropped."""
-        return partial(self._note, (self.turn, _current_task_id()), sys.exception() is not None)
+        if self.can_await:
+            self._made += 1
+        return partial(self._note, (self.turn, _current_task_id(), self._made), sys.exception() is not None)
 
     def _note(self, made_at: _Moment, is_from_handler: bool, call: str) -> None:
-        now = self.turn, _current_task_id()
+        now = self.turn, _current_task_id(), self._made
         if made_at != now:
             # The code keeps calls for later. A list of unused compensations takes its newest one with it.
             self._kept_until = now
@@ -93,7 +99,7 @@ class DroppedInStep(DroppedCalls):
             raise self.error(f"Step {step!r}", remedy)
 
 
-class _TrackedCall:
+class _TrackedCall(CoroutineLike[Any]):
     """A coroutine that reports being dropped, and has no truth value. A native coroutine can do neither."""
 
     __slots__ = ("__weakref__", "_coroutine", "_name", "_on_dropped", "_parts")
@@ -143,13 +149,35 @@ class _TrackedCall:
             if isinstance(part, Coroutine):
                 part.close()
 
-    def __bool__(self) -> NoReturn:
+    def __bool__(self) -> bool:
+        if is_in_old_run.get():
+            return True
         remedy = "Write await before it. To test for an optional call, write `is not None`."
         raise mark_permanent(TypeError(f"{self!r} is not its result. {remedy}"))
 
+    def __eq__(self, other: object) -> bool:
+        try:
+            return super().__eq__(other)
+        except TypeError as error:
+            mark_permanent(error)
+            raise
+
+    __hash__ = object.__hash__
+
     def __del__(self) -> None:
-        if self._on_dropped is not None:
-            self._on_dropped(self._name)
+        on_dropped = self._on_dropped
+        if on_dropped is not None:
+            self._stop_watching()
+            on_dropped(self._name)
+
+    def _stop_watching(self) -> None:
+        """Keep the parts from passing for other calls that are dropped together with this one."""
+        self._on_dropped = None
+        for part in self._parts:
+            if isinstance(part, _TrackedCall):
+                _TrackedCall._stop_watching(part)
+            elif isinstance(part, Call):
+                part._on_unsent = None  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
 
     def __repr__(self) -> str:
         return f"<call of {self._name}>"
@@ -182,6 +210,7 @@ def tracks_calls(method: F) -> F:
 def call_def_step(name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call the function of a ``def`` step. Raises ``HoldRun`` if it has dropped a call."""
     dropped = DroppedInStep()
+    dropped.can_await = False
     token = unsent_watcher.set(dropped.watch)
     try:
         result = function(*args, **kwargs)

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from actorkit._util.bare_loop import BareLoop
 from actorkit._util.clock import Clock
+from actorkit._util.old_runs import is_in_old_run
 from actorkit.call_context import ambient
 from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import Trace
@@ -53,7 +54,8 @@ async def invoke(
     current_attempt.set(attempt)
     step_dependencies.set(services.dependencies)
     step_threads.set(services.threads)
-    unsent_watcher.set(attempt.dropped.watch if attempt.watches_calls else None)
+    unsent_watcher.set(None if attempt.is_of_old_run else attempt.dropped.watch)
+    is_in_old_run.set(attempt.is_of_old_run)
     limit = attempt.limit
     if limit is not None:
         limit.start()

@@ -60,6 +60,8 @@ class StepCall(msgspec.Struct, frozen=True, array_like=True):
     reason: bytes = b""
     """As ``Step.reason``."""
     claim: Claim | None = None
+    is_of_old_run: bool = True
+    """As ``Attempt.is_of_old_run``. A node of 0.9.0 leaves it out, and runs all its runs by the old rules."""
 
 
 EndKind: TypeAlias = Literal[

@@ -34,6 +34,7 @@ class Attempt:
         "dropped",
         "has_checked_result",
         "is_cancelled",
+        "is_of_old_run",
         "is_rejected_in_group",
         "limit",
         "number",
@@ -43,7 +44,6 @@ class Attempt:
         "run",
         "step",
         "take_back_parts",
-        "watches_calls",
     )
 
     def __init__(self, run: str, step: str, number: int, take_back_parts: Callable[[], None]) -> None:
@@ -58,8 +58,8 @@ class Attempt:
         self.digests: Callable[[], Iterable[bytes]] = tuple
         """With a ``claim``, returns the hash of the step's arguments, and then the hashes that they may have had."""
         self.dropped = DroppedInStep()
-        self.watches_calls = True
-        """False if the run is known to have replay rules before 6, which let a step drop a call."""
+        self.is_of_old_run = False
+        """True if the run has replay rules before 6, which let a step drop a call, or test one for truth."""
         self.has_checked_result = False
         """True once the step's SQL transaction has validated and stored the result."""
         self.is_rejected_in_group = False

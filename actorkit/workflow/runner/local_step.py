@@ -234,8 +234,7 @@ class LocalStep(TaskStep):
             stream, step.name, self.attempt, partial(dispatcher.channels.take_back, step.key)
         )
         attempt.progress, attempt.reason = self.progress, step.reason
-        began = dispatcher.saver.began
-        attempt.watches_calls = began is not None and began.replay_rules > 5
+        attempt.is_of_old_run = self.is_of_old_run
         if work.transaction is not None:
             attempt.claim = prepare_claim(self)
         if work.timeout_s is not None:

@@ -142,6 +142,11 @@ class OpenStep:
         return []
 
     @property
+    def is_of_old_run(self) -> bool:
+        began = self.dispatcher.saver.began
+        return began is None or began.replay_rules < 6
+
+    @property
     def only_queues(self) -> bool:
         """True if starting the step only takes a place in a queue, for as long as its workflow is paused."""
         return False

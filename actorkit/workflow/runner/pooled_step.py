@@ -404,7 +404,8 @@ class PooledStep(OpenStep):
             what = self.dispatcher.stream, step.name, arguments, step.digest, self._key, self.attempt
             trace = msgspec.msgpack.encode(step.trace)
             claim = prepare_claim(self)
-            call = StepCall(*what, trace, self.progress, self._timeout_s, self.is_alone, step.reason, claim)
+            how = self._timeout_s, self.is_alone, step.reason, claim, self.is_of_old_run
+            call = StepCall(*what, trace, self.progress, *how)
         rejected = tuple(self._rejected.values())
         pause = self.dispatcher.is_paused, self.dispatcher.keeps_places
         return Attach(place.worker, place.token, place.round, call, self._parts, rejected, *pause)

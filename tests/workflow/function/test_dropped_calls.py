@@ -50,6 +50,7 @@ CALLS = {
     "start": lambda run: run.get(child, "c").start(),
     "dropped-child/c": lambda run: run.get(child, "c")(),
     "Run.do": lambda run: run.do(act("charged"), undo=take_back),
+    "Run.do, which": lambda run: run.do(run.get(child, "c")(), undo=take_back("charged")),
     "Run.step": lambda run: run.step("charge", lambda: act("charged")),
     "Run.wait": lambda run: run.wait(Approval),
 }
@@ -146,7 +147,14 @@ async def drops_in_a_closure():
     act("charged")
 
 
+@step
+def assigns_in_a_def() -> None:
+    _charged = act("charged")
+    _shipped = act("shipped")
+
+
 STEPS = {
+    "assigns_in_a_def": lambda run: assigns_in_a_def(),
     "drops": lambda run: drops(),
     "drops_on_a_worker": lambda run: drops_on_a_worker(),
     "drops_in_a_handler": lambda run: drops_in_a_handler(),
@@ -176,6 +184,90 @@ async def test_a_step_that_drops_the_call_of_an_entity_holds_the_run(actor_syste
     system = await actor_system()
     await system.get(pay, "j").start()
     assert_names((await reaches(system.get(pay, "j"), "held")).why, "dropped-payment", "pay(3)")
+
+
+async def returns_the_call():
+    await slow("checked", 1)
+    return act("charged")
+
+
+async def drops_what_a_helper_returns():
+    await returns_the_call()
+
+
+async def drops_a_wrapped_call():
+    asyncio.wait_for(
+        act("charged"),
+        timeout=5,
+    )
+
+
+async def drops_on_a_condition():
+    act("charged") if effects else act("paid")
+
+
+async def drops_two_calls():
+    act("charged")
+    act("shipped")
+
+
+async def compares_a_call():
+    state = act("charged")
+    await slow("checked", 1)
+    if state == "charged":
+        await act("shipped")
+
+
+WRONG = {
+    each.__name__: each
+    for each in (
+        drops_what_a_helper_returns,
+        drops_a_wrapped_call,
+        drops_on_a_condition,
+        drops_two_calls,
+        compares_a_call,
+    )
+}
+
+
+@step
+async def wrong_step(name: str) -> None:
+    await WRONG[name]()
+
+
+@workflow(name="dropped-wrong")
+async def wrong(run: Run, name: str, is_in_step: bool) -> None:
+    await (wrong_step(name) if is_in_step else asyncio.create_task(WRONG[name]()))
+
+
+@pytest.mark.parametrize("is_in_step", [False, True])
+@pytest.mark.parametrize("name", WRONG)
+async def test_other_ways_to_forget_an_await_hold_the_run(actor_system, name, is_in_step):
+    run = (await actor_system()).get(wrong, "o")
+    await run.start(name, is_in_step)
+    assert_names((await reaches(run, "held")).why, "act", "await")
+
+
+async def test_a_step_on_a_worker_ends_as_before_in_a_run_of_earlier_rules(actor_system, monkeypatch):
+    monkeypatch.setattr(transitions, "RULES", 5)
+    system = await actor_system(settings=settings(pools="workers"))
+    run = system.get(in_step, "o")
+    async with Worker(system, {"dropped-calls": 1}):
+        await run.start("drops_on_a_worker")
+        await reaches(run, "done")
+
+
+async def test_a_step_may_test_a_call_in_a_run_of_earlier_rules(actor_system, monkeypatch):
+    @step(name="dropped-optional")
+    async def pay() -> None:
+        payment = system.get(Purse, "a").pay(3)
+        if payment:
+            await payment
+
+    monkeypatch.setattr(transitions, "RULES", 5)
+    system = await actor_system()
+    await system.get(pay, "j").start()
+    await reaches(system.get(pay, "j"), "done")
 
 
 async def test_a_run_of_earlier_rules_ends_as_before(actor_system, monkeypatch):
@@ -234,6 +326,27 @@ async def is_rejected_between_calls():
     await asyncio.gather(act("never"), act(checked("")))
 
 
+async def returns_early():
+    calls = [act("never") for _ in range(3)]
+    if len(calls) < 5:
+        return
+    await asyncio.gather(*calls)
+
+
+async def leaves_a_loop():
+    for is_due, call in [(False, act("never")), (True, act("due")), (True, act("never"))]:
+        if is_due:
+            await call
+            break
+
+
+async def replaces_a_default():
+    call = act("never")
+    if effects:
+        call = act("express")
+    await call
+
+
 CORRECT = {
     each.__name__: each
     for each in (
@@ -243,6 +356,9 @@ CORRECT = {
         closes_a_call,
         awaits_what_is_a_coroutine,
         is_rejected_between_calls,
+        returns_early,
+        leaves_a_loop,
+        replaces_a_default,
     )
 }
 
