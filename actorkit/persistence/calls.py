@@ -120,7 +120,6 @@ class Call(CoroutineLike[R]):
     # Without slots, CPython gives an object with 30 attributes a dict of its own, which slows every call.
     __slots__ = (
         "__weakref__",
-        "_on_unsent",
         "_steps",
         "age_s",
         "args",
@@ -142,6 +141,7 @@ class Call(CoroutineLike[R]):
         "is_checked",
         "is_new_work",
         "key",
+        "on_unsent",
         "order",
         "pid",
         "progress",
@@ -214,10 +214,11 @@ class Call(CoroutineLike[R]):
         self.callers: tuple[tuple[str, bool], ...] = ()
         """The sharded actors whose handlers have led to this call, outermost first. See ``sharded/cycles.py``."""
         self._steps: Generator[Any, Any, R] | None = None
-        self._on_unsent: Callable[[str], None] | None = None
+        self.on_unsent: Callable[[str], None] | None = None
+        """Gets the text of this call if the call is dropped without having been sent."""
         watch = unsent_watcher.get()
         if watch is not None:
-            self._on_unsent = watch()
+            self.on_unsent = watch()
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
                 raise TypeError(f"{self!r} is a {handler.kind.name}, and an entity cannot wait for its reply. {_SHARE}")
@@ -310,8 +311,8 @@ class Call(CoroutineLike[R]):
 
     def __del__(self) -> None:
         if self.progress == "made" and self.target is not NOWHERE:
-            if self._on_unsent is not None:
-                self._on_unsent(repr(self))
+            if self.on_unsent is not None:
+                self.on_unsent(repr(self))
             warnings.warn(f"{self!r} was never awaited", RuntimeWarning, source=self, stacklevel=_CALLER)
 
     def __repr__(self) -> str:

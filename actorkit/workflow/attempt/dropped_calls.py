@@ -177,7 +177,7 @@ class _TrackedCall(CoroutineLike[Any]):
             if isinstance(part, _TrackedCall):
                 _TrackedCall._stop_watching(part)
             elif isinstance(part, Call):
-                part._on_unsent = None  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+                part.on_unsent = None
 
     def __repr__(self) -> str:
         return f"<call of {self._name}>"
