@@ -7,6 +7,7 @@ import sys
 from contextlib import aclosing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 import sqlalchemy as sa
@@ -360,14 +361,14 @@ async def test_a_role_that_owns_nothing_reads_the_archive_after_an_upgrade(postg
     url = f"{postgres.url}&schema={schema}"
     with monkeypatch.context() as earlier:
         earlier.setattr("actorkit.journal.postgres.setup.REVISIONS", REVISIONS[:1])
+        earlier.setattr("actorkit.assembly.lock_out_older_releases", AsyncMock())
         await fill_last_year(url)
     async with asking(postgres, schema) as owner:
         await owner.execute(f"""CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA {schema} TO {role};
             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role}""")
     as_role = url.replace("user=postgres", f"user={role}")
-    async with ActorSystem(as_role) as system:
-        with pytest.raises(ConfigurationError, match="journal upgrade"):
-            await archive(as_role, cold)
-        async with opened(url):
-            assert (await archive(as_role, cold)).records == 30
+    with pytest.raises(ConfigurationError, match="journal upgrade"):
+        await archive(as_role, cold)
+    async with opened(url), ActorSystem(as_role) as system:
+        assert (await archive(as_role, cold)).records == 30
         assert await system.get(ArchiveJar, "a").coins() == 55

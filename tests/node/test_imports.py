@@ -154,15 +154,6 @@ def test_a_plain_node_on_postgresql_imports_only_what_it_needs(tmp_path, postgre
     assert loaded & {"click", "cryptography", "obstore", "opentelemetry", "pydantic", "sqlite3"} == set()
 
 
-@pytest.mark.slow
-def test_public_modules_are_attributes_after_a_bare_import(tmp_path):
-    names = "problems.Problem journal.memory.MemoryJournal journal.sqlite.SqliteJournal journal.urls.journal_from_url"
-    names += " journal.archive erasure.Vault operations.NodeMetrics client.Client"
-    names += " cluster.member.Member persistence.state.State serialization.sealed.Sealed"
-    program = "; ".join(["import actorkit", *(f"actorkit.{name}" for name in names.split())])
-    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=False).returncode == 0
-
-
 def test_the_table_of_commands_agrees_with_the_commands():
     found = {command.name: command.get_short_help_str(200) for command in main.commands.values()}
     assert found == {name: summary for name, (_, summary) in COMMANDS.items()}

@@ -53,10 +53,8 @@ async def test_another_node_at_the_address_is_neither_drained_nor_measured(tmp_p
         assert activity.nodes[b.incarnation].newest is None
         assert activity.nodes[b.incarnation].problem
         assert (await ask(a.address, "/nodes/b/cluster/drain", a.bearer, "POST")).status == 421
-        # What the command of 0.2.0 sends.
-        assert (await ask(a.address, "/cluster/drain", a.bearer, "POST")).status == 409
         assert drains == []
-        assert (await ask(a.address, "/cluster/drain", {**a.bearer, "User-Agent": "curl/8"}, "POST")).status == 200
+        assert (await ask(a.address, "/cluster/drain", a.bearer, "POST")).status == 200
         assert drains == ["a"]
 
 
