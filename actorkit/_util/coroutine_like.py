@@ -7,15 +7,17 @@ take every coroutine for one of its instances.
 import inspect
 import sys
 from collections.abc import Coroutine
+from datetime import date, time, timedelta
 from enum import Enum
 from numbers import Number
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from uuid import UUID
 
 from actorkit._util.old_runs import is_in_old_run
 
 R = TypeVar("R")
 
-_REPLIES: Final = (str, bytes, Number, Enum, list, tuple, dict, set, frozenset)
+_REPLIES: Final = (str, bytes, Number, Enum, UUID, date, time, timedelta, list, tuple, dict, set, frozenset)
 """A program compares a call with such a value only if it has forgotten ``await``."""
 
 if TYPE_CHECKING:

@@ -9,12 +9,14 @@ import ast
 import random
 from contextlib import suppress
 from datetime import date
+from functools import lru_cache
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from actorkit.analysis.instrumenting import syntax_of
 from actorkit.analysis.purity import reach, value_of
-from actorkit.analysis.set_order import takes_by_order
+from actorkit.analysis.set_order import may_see_set_order
+from actorkit.serialization.plain import field_names
 
 SEEING_ORDER: Final = frozenset(
     {
@@ -35,7 +37,7 @@ _SHARED_GENERATOR: Final = getattr(random.seed, "__self__", None)
 def doubtful_events(state: Any) -> frozenset[Any]:
     """Return the event classes whose methods may use a clock, randomness or the order of a set."""
     return frozenset(
-        event for event, method in state.appliers.items() if _may_vary(method, state) or takes_by_order(state, event)
+        event for event, method in state.appliers.items() if _may_vary(method, state) or may_see_set_order(state, event)
     )
 
 
@@ -62,12 +64,24 @@ def _may_vary(function: Any, state: Any) -> bool:
     return any(_is_source(node, value) or has_varying_default(value, state) for node, value in uses)
 
 
+def is_record_class(value: Any) -> bool:
+    # ``isinstance`` would evaluate a lazy proxy.
+    return issubclass(type(value), type) and field_names(value) is not None
+
+
 def has_varying_default(record: Any, state: Any) -> bool:
     """Return whether a default factory of a record class may use a clock or randomness."""
-    for factory in _factories_of(record):
-        if _is_source(None, factory) or any(_is_source(*use) for use in _uses(factory, state)):
-            return True
-    return False
+    return is_record_class(record) and bool(varying_defaults(record, state))
+
+
+@lru_cache(4096)
+def varying_defaults(record: Any, state: Any) -> dict[str, Any]:
+    """Return the default factories of a record class that may use a clock or randomness, by the field's name."""
+    return {
+        name: factory
+        for name, factory in _factories_of(record).items()
+        if _is_source(None, factory) or any(_is_source(*use) for use in _uses(factory, state))
+    }
 
 
 def _uses(function: Any, state: Any) -> list[tuple[ast.AST, Any]]:
@@ -91,12 +105,10 @@ def _is_source(node: ast.AST | None, value: Any) -> bool:
             return issubclass(type(value), random.Random)
 
 
-def _factories_of(value: Any) -> list[Any]:
-    """Return the default factories of a record class."""
-    if not issubclass(type(value), type):
-        return []
-    fields = getattr(value, "__pydantic_fields__", None) or getattr(value, "__dataclass_fields__", {})
-    factories = [each.default_factory for each in fields.values()]
-    defaults = [*getattr(value, "__struct_defaults__", ())]
-    defaults += [each.default for each in getattr(value, "__attrs_attrs__", ())]
-    return factories + [getattr(each, "factory", None) for each in defaults]
+def _factories_of(record: Any) -> dict[str, Any]:
+    fields = getattr(record, "__pydantic_fields__", None) or getattr(record, "__dataclass_fields__", {})
+    factories = {name: each.default_factory for name, each in fields.items()}
+    names = getattr(record, "__struct_fields__", ())
+    defaults = dict(zip(reversed(names), reversed(getattr(record, "__struct_defaults__", ())), strict=False))
+    defaults |= {each.name: each.default for each in getattr(record, "__attrs_attrs__", ())}
+    return factories | {name: getattr(each, "factory", None) for name, each in defaults.items()}

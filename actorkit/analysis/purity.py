@@ -10,6 +10,7 @@ import ast
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import cached_property, lru_cache, partial, singledispatchmethod
 from types import FunctionType, ModuleType
 from typing import Any, Final, cast
@@ -91,6 +92,42 @@ def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
     except Exception:  # noqa: BLE001 - a lazy or proxy object in the user's module may raise anything when inspected
         return True
     return False
+
+
+def attributes_changed(functions: Iterable[Any], owner: Any, state: Any) -> set[str]:
+    """Return the attributes through which these functions change something: ``sold`` in ``self.sold[show] += 1``."""
+    names: set[str] = set()
+    for function in functions:
+        with suppress(Exception):
+            for _, nodes, _ in reach([function], owner, state):
+                for node in nodes:
+                    names.update(_attributes_in(_changed_by(node)))
+    return names
+
+
+def _changed_by(node: ast.AST) -> ast.AST | None:
+    match node:
+        case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+            return node
+        case ast.Attribute(holder, name) if name in CHANGING:
+            return holder
+        case ast.Call(ast.Name(name) | ast.Attribute(ast.Name("heapq" | "bisect"), name), [first, *_]):
+            return first if name in CHANGING else None
+        case _:
+            return None
+
+
+def _attributes_in(chain: ast.AST | None) -> Iterator[str]:
+    while isinstance(chain, ast.Attribute | ast.Subscript | ast.Call):
+        if isinstance(chain, ast.Attribute):
+            yield chain.attr
+        chain = chain.func if isinstance(chain, ast.Call) else chain.value
+
+
+def may_change_field(function: FunctionType, owner: Any, state: Any) -> bool:
+    """Return whether a function, or one that it uses, changes something through the name of a state's public field."""
+    names = {each.name for _, each in _fields(state) if not each.name.startswith("_")}
+    return not attributes_changed([function], owner, state).isdisjoint({"state", *names})
 
 
 def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[Any, list[ast.AST], dict[str, Any]]]:

@@ -5,7 +5,7 @@ That order follows from every earlier insertion and removal, so no snapshot, cop
 
 The search knows the uses that ignore the order, and reports every other use. Most of those are harmless loops. So a
 report only selects the slower paths for the type: a recovery instead of an undo, and a trial before each snapshot.
-A use that does more than loop over the whole set also selects a trial of each event; see ``doubts``.
+It also selects a trial of the event; see ``doubts``.
 """
 
 from __future__ import annotations
@@ -27,8 +27,6 @@ _BLIND_FUNCTIONS: Final = frozenset(
     {"all", "any", "bool", "frozenset", "isinstance", "len", "max", "min", "set", "sorted", "sum"}
 )
 _MAKING_SETS: Final = frozenset({"copy", "difference", "intersection", "symmetric_difference", "union"})
-_KEEPING_ORDER: Final = frozenset({"extend", "iter", "join", "list", "tuple"})
-_APPENDING: Final = frozenset({"append", "appendleft", "extend", "insert", "pop", "popleft"})
 _ORDERED_MAKERS: Final = frozenset({"Counter", "OrderedDict"})
 
 
@@ -51,10 +49,9 @@ def find_use_of_set_order(state: Any) -> str:
     return ""
 
 
-def takes_by_order(state: Any, event: Any) -> bool:
-    """Return whether applying an event may do more than loop over a whole set: the state's, its own or a new one."""
-    uses = _uses(state, [state.appliers[event]], set_fields(state) | set_fields(event), has_all_sets=True)
-    return any(search.takes_by_position(node) for search, node in uses)
+def may_see_set_order(state: Any, event: Any) -> bool:
+    """Return whether applying an event may see the order of a set: the state's, its own or a new one."""
+    return bool(_uses(state, [state.appliers[event]], set_fields(state) | set_fields(event), has_all_sets=True))
 
 
 def _uses(
@@ -190,21 +187,6 @@ class _Search:
             is_read = isinstance(getattr(node, "ctx", ast.Load()), ast.Load)
             if sets is not None and not sets.depth and is_read and not self._is_blind(node):
                 yield node
-
-    def takes_by_position(self, node: ast.AST) -> bool:
-        """Return False for a loop that treats all elements alike, and so leaves no trace of their order."""
-        parent = self._parents[node]
-        if isinstance(parent, ast.Call) and _name(parent.func) in _KEEPING_ORDER:
-            parent = self._parents[parent]
-        if isinstance(parent, ast.comprehension):
-            return not isinstance(self._parents[parent], ast.DictComp | ast.SetComp)
-        if not isinstance(parent, ast.For):
-            return True
-        for each in ast.walk(parent):
-            is_kept = isinstance(each, ast.Assign) and ast.unparse(each.value) == ast.unparse(parent.target)
-            if is_kept or isinstance(each, ast.Break | ast.Return | ast.Yield) or _name(each) in _APPENDING:
-                return True
-        return False
 
     def _is_blind(self, node: ast.AST) -> bool:
         parent = self._parents[node]

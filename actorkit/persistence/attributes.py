@@ -7,9 +7,11 @@ class. A cache is marked by a leading underscore, or by a descriptor such as ``f
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from inspect import get_annotations, getattr_static
 from typing import Any
 
+from actorkit.analysis.purity import attributes_changed
 from actorkit.errors import DeclarationError
 from actorkit.serialization import plain
 
@@ -29,6 +31,12 @@ class Attributes:
         names = [name for name in kinds if name[:1].islower() and name not in self.marked]
         self._shared = [name for name in names if plain.is_plain(kinds[name])]
         """Names such as ``sold`` in ``sold = []``. A name that begins with a capital is taken for a constant."""
+
+    @cached_property
+    def suspected(self) -> set[str]:
+        """The names that a handler's source seems to change. They are watched even on a busy node."""
+        entity_type = self._cls.entity_type
+        return attributes_changed(entity_type.functions.values(), self._cls, entity_type.state)
 
     def of(self, actor: Any) -> dict[str, Any]:
         """Return the attributes of an instance and of its class that no handler may change."""

@@ -7,8 +7,10 @@ import errno
 import gc
 import os
 import re
+from datetime import date
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -45,6 +47,9 @@ async def test_a_call_without_await_is_no_answer() -> None:
         for test in (bool, lambda call: call == 0, lambda call: call != "banned", lambda call: call in ("a", "b")):
             with pytest.raises(TypeError, match="await"):
                 test(call)
+        for reply in (UUID(int=1), date.min):
+            with pytest.raises(TypeError, match="await"):
+                _ = reply == call
         assert call in [None, call]
         assert await call == 0
 

@@ -6,12 +6,14 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
 from typing import ClassVar
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 
 from actorkit import Event, HandlerFailed, PersistentActor, State, StateActor, applies, command
 from actorkit.errors import DeclarationError
+from actorkit.persistence.checks import direct_changes
 from actorkit.testing import given
 from tests.support.watching import no_time_to_watch
 
@@ -211,6 +213,30 @@ async def test_constants_and_marked_caches_are_allowed(actor_system, entity_with
     for id in "aabb":
         assert await system.get(cls, id).buy()
     given(cls).when(lambda tickets: tickets.buy()).replies(True)
+
+
+def reads_a_table():
+    class Mixin:
+        prices = {"opera": 2}  # noqa: RUF012
+
+        def sell(self):
+            sort([self.prices["opera"]])
+
+    def sort(rows):
+        rows.sort()
+
+    return Mixin
+
+
+async def test_a_busy_node_stops_watching_a_table_that_is_only_read(actor_system, entity_with, monkeypatch):
+    watch = Mock(wraps=direct_changes.AttributeWatch)
+    monkeypatch.setattr(direct_changes, "AttributeWatch", watch)
+    cls = entity_with(reads_a_table)
+    tickets = (await actor_system(cls)).get(cls, "a")
+    with no_time_to_watch():
+        for _ in range(20):
+            assert await tickets.buy()
+    assert watch.call_count == 1
 
 
 async def test_a_failed_call_leaves_no_change_in_the_instance(actor_system):

@@ -204,6 +204,11 @@ def mark(shelves: Shelves, how: str) -> None:
         shelves.items[1].take()
 
 
+def in_order(counts: list[int]) -> list[int]:
+    counts.sort()
+    return counts
+
+
 class Depot(PersistentActor[Shelves, Stocked], name="tests.direct-depot"):
     @command
     def stock(self, count: int, before: str = "", after: str = "") -> int:
@@ -211,6 +216,10 @@ class Depot(PersistentActor[Shelves, Stocked], name="tests.direct-depot"):
         self.emit(Stocked(count))
         mark(self.state, after)
         return self.state.total
+
+    @query
+    def lowest(self, counts: list[int]) -> int:
+        return in_order([self.state.total, *counts])[0]
 
     @command
     def empty_the_middle(self, really: bool) -> None:
@@ -238,6 +247,15 @@ async def test_a_suspect_with_a_small_state_needs_no_walk_on_a_busy_node(nodes, 
     for _ in range(40):
         await depot.stock(1)
     assert watches.call_count == 8
+
+
+async def test_a_suspect_that_names_no_field_of_a_large_state_rests_on_a_busy_node(nodes, watches, busy):
+    depot = (await nodes.start()).get(Depot, "a")
+    await depot.stock(3_000)
+    watches.reset_mock()
+    for _ in range(40):
+        assert await depot.lowest([7]) == 7
+    assert watches.call_count == 9
 
 
 @pytest.mark.verifies("P7")

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from actorkit import Rejected
 from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
 from actorkit.analysis.purity import may_change
-from actorkit.analysis.set_order import find_use_of_set_order, takes_by_order
+from actorkit.analysis.set_order import find_use_of_set_order, may_see_set_order
 from actorkit.persistence.checks.audit import Audit
 from actorkit.persistence.history import plain
 from actorkit.persistence.recovering.snapshots import (
@@ -270,14 +270,15 @@ def test_code_that_sees_the_order_of_a_set_is_found(draw, monkeypatch, change, s
         ("n = X.pop()", True),
         ("n = list(X)[0]", True),
         ("for each in X: break", True),
-        ("for each in X: n += each", False),
-        ("for each in list(X): X.discard(each)", False),
+        ("for each in X: n += each", True),
+        ("for each in sorted(X): X.discard(each)", False),
+        ("n = max(X) + len(X)", False),
     ],
 )
-def test_only_more_than_a_loop_over_a_whole_set_is_worth_a_trial(draw, monkeypatch, change, is_tried):
+def test_only_code_that_may_see_the_order_of_a_set_is_worth_a_trial(draw, monkeypatch, change, is_tried):
     monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
     module = draw("some")
-    assert takes_by_order(module.Drawn, module.Changed) is is_tried
+    assert may_see_set_order(module.Drawn, module.Changed) is is_tried
 
 
 def count_down(self, wishes: list[int]) -> None:

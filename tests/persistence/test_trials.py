@@ -1,5 +1,6 @@
 """An event that could give another state in a replay fails its command. Stored events stay readable."""
 
+import logging
 import random
 import time
 from contextlib import suppress
@@ -7,6 +8,7 @@ from dataclasses import dataclass
 from dataclasses import field as data_field
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID, uuid4
 
 import pytest
@@ -16,6 +18,7 @@ from actorkit.persistence.checks import trials
 from actorkit.testing import given
 from examples.capacity_service.entity import Pool
 from tests.persistence.kit import ScriptedJournal
+from tests.support.watching import no_time_to_watch
 
 TIMES = []
 DEADLINE = datetime.now(UTC) + timedelta(days=30)
@@ -29,6 +32,11 @@ class Sold(Event, name="tests.trial-sold"):
 @dataclass
 class Line:
     id: UUID = data_field(default_factory=uuid4)
+
+
+@dataclass
+class Note:
+    day: date = data_field(default_factory=date.today)
 
 
 class Seats(State):
@@ -59,6 +67,10 @@ def leaves_a_default(self, event):
 
 def notes_the_day(self, event):
     self.last = date.today().isoformat()  # noqa: DTZ011 - the mistake
+
+
+def leaves_the_day_to_a_default(self, event):
+    self.last = Note().day.isoformat()
 
 
 def notes_the_second(self, event):
@@ -107,6 +119,51 @@ def joins_the_events_set(self, event):
     self.last = ",".join(event.tags)
 
 
+def numbers_the_seats(self, event):
+    self.last = {}
+    for seat in self.free:
+        self.last[seat] = len(self.last)
+
+
+def serves_the_first_two(self, event):
+    self.last = {}
+    for seat in self.free:
+        if len(self.last) < 2:
+            self.last[seat] = True
+
+
+def concatenates(self, event):
+    self.last = ""
+    for seat in self.free:
+        self.last += seat
+
+
+def takes_from_a_dict_of_the_set(self, event):
+    self.last = next(iter({seat: len(seat) for seat in self.free}))
+
+
+def sums_floats(self, event):
+    prices = {"x": 0.1, "y": 0.2}
+    self.last = 0.4
+    for tag in event.tags:
+        self.last += prices[tag]
+
+
+def restores_the_generator(self, event):
+    saved = random.getstate()
+    random.seed(len(event.names))
+    self.last = random.random()
+    random.setstate(saved)
+
+
+def passes_the_day(self, event):
+    self.last = [Note(date.min).day.year, Note(day=date.max).day.year]
+
+
+def reports_the_time(self, event):
+    logging.getLogger("seats").warning("%s", time.time())
+
+
 def drains(self, event):
     while self.free:
         self.last = max(self.last or "", self.free.pop())
@@ -153,10 +210,18 @@ def show_with(method):
     return Show
 
 
-IMPURE = [makes_an_id, imports_first, leaves_a_default, notes_the_day, notes_the_second, compares_with_now, rarely_wins]
+IMPURE = [
+    *(makes_an_id, imports_first, leaves_a_default, notes_the_day, leaves_the_day_to_a_default, notes_the_second),
+    *(compares_with_now, rarely_wins),
+]
+HARMLESS = [
+    *(drains, finds_one, pops_a_number, logs_the_time, seeds_its_draw, passes_the_id, passes_the_day),
+    *(sums_floats, restores_the_generator),
+]
 BY_ORDER = [
     *(pops, pops_a_difference, takes_the_first, breaks_a_loop, unpacks, breaks_a_tie),
-    *(removes_duplicates, joins_the_events_set),
+    *(removes_duplicates, joins_the_events_set, numbers_the_seats, serves_the_first_two, concatenates),
+    takes_from_a_dict_of_the_set,
 ]
 
 
@@ -174,7 +239,7 @@ async def test_an_event_with_two_results_is_not_stored(nodes, method):
         given(cls).when(lambda show: show.buy())
 
 
-@pytest.mark.parametrize("method", [drains, finds_one, pops_a_number, logs_the_time, seeds_its_draw, passes_the_id])
+@pytest.mark.parametrize("method", HARMLESS)
 async def test_a_method_that_only_looks_doubtful_works(nodes, method):
     cls = show_with(method)
     show = (await nodes.start()).get(cls, "a")
@@ -225,20 +290,52 @@ async def test_the_first_command_must_replace_a_default_that_differs_each_time(n
     await booth.buy(False)
 
 
-async def test_the_trials_of_a_large_state_are_spread_out(nodes, monkeypatch):
-    sizes = []
-    try_out = trials.try_out
+async def test_the_first_command_must_replace_a_default_that_is_the_present_day(nodes):
+    class Diary(State):
+        opened: date = field(default_factory=date.today)
 
-    def noted(*args):
-        sizes.append(try_out(*args))
-        return sizes[-1]
+        @applies(Sold)
+        def sold(self, event: Sold) -> None: ...
 
-    monkeypatch.setattr(trials, "try_out", noted)
-    monkeypatch.setattr(trials, "_BYTES_PER_EVENT", 10)
+    class Writer(PersistentActor[Diary, Sold], name="tests.trial-writer"):
+        @command
+        def write(self) -> None:
+            self.emit(Sold())
+
+    with pytest.raises(HandlerFailed, match="default of opened"):
+        await (await nodes.start()).get(Writer, "a").write()
+
+
+async def test_a_trial_and_its_clock_reach_no_log(nodes, caplog):
+    await (await nodes.start()).get(show_with(reports_the_time), "a").buy()
+    [line] = [each.getMessage() for each in caplog.records if each.name == "seats"]
+    assert float(line) <= time.time()
+
+
+async def test_trials_that_pass_stop_when_their_time_is_used_up(nodes, monkeypatch):
+    try_out = Mock(wraps=trials.try_out)
+    monkeypatch.setattr(trials, "try_out", try_out)
     show = (await nodes.start()).get(show_with(finds_one), "a")
-    for _ in range(30):
-        await show.buy()
-    assert 1 < len(sizes) <= 30 * 10 / min(sizes) + 1
+    with no_time_to_watch():
+        for _ in range(30):
+            await show.buy()
+    assert try_out.call_count == 1
+
+
+async def test_an_event_that_has_failed_is_tried_every_time(nodes):
+    show = (await nodes.start()).get(show_with(pops), "a")
+    with no_time_to_watch():
+        for _ in range(3):
+            with pytest.raises(HandlerFailed, match="sorted"):
+                await show.buy()
+
+
+async def test_a_state_that_would_stall_the_node_gets_no_trial(nodes, monkeypatch):
+    monkeypatch.setattr(trials, "_STATE_MAX_BYTES", 10)
+    show = (await nodes.start()).get(show_with(logs_the_time), "a")
+    TIMES.clear()
+    await show.buy()
+    assert len(TIMES) == 1
 
 
 def test_the_capacity_service_needs_no_trials():

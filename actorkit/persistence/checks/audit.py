@@ -13,8 +13,10 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
 from functools import partial
 from itertools import chain, compress, islice, repeat
+from math import isclose
 from operator import contains, ne
 from typing import Any, Final, NamedTuple
 
@@ -76,8 +78,9 @@ class Audit:
                     self._columns.append(_Column(inner_path, outer, is_holder, read, _atoms(inner)))
                     pending.append((len(self._columns), inner_path, inner, inner_turn, seen[pattern]))
 
-    def find_change(self, replayed: Any) -> str | None:
+    def find_change(self, replayed: Any, *, allows_rounding: bool = False) -> str | None:
         """Return the path of a value that is different in a replay of the same version, or ``None``."""
+        is_equal = _is_close if allows_rounding else _is_equal
         found: list[list[Any]] = [[replayed]]
         for column in self._columns:
             try:
@@ -86,20 +89,20 @@ class Audit:
                 # The replay has another kind of value here.
                 return column.path
             atoms = _atoms(values)
-            if atoms != column.atoms and not all(map(_is_equal, atoms, column.atoms)):
+            if atoms != column.atoms and not all(map(is_equal, atoms, column.atoms)):
                 return column.path
             found.append(values)
         return None
 
 
-def find_public_change(encoding: Encoding, one: bytes, other: bytes) -> str | None:
+def find_public_change(encoding: Encoding, one: bytes, other: bytes, *, allows_rounding: bool = False) -> str | None:
     """Return the path of a difference between two encoded states that no correct program makes, or ``None``."""
     try:
         state = encoding.decode(one)
         other_state = encoding.decode(other)
         for turn in range(WINDOWS_MAX):
             audit = Audit(state, turn)
-            path = audit.find_change(other_state)
+            path = audit.find_change(other_state, allows_rounding=allows_rounding)
             if path is not None or turn + 1 >= audit.windows:
                 return path
     except Exception:  # noqa: BLE001 - a state may hold what its types do not allow, and its classes may raise anything
@@ -169,3 +172,11 @@ def _atoms(values: list[Any]) -> list[Any]:
 
 def _is_equal(one: Any, other: Any) -> bool:
     return one == other or is_same_atom(one, other)
+
+
+def _is_close(one: Any, other: Any) -> bool:
+    """The last digits of a sum depend on the order of its terms."""
+    if _is_equal(one, other):
+        return True
+    is_inexact = type(one) is type(other) and type(one) in (float, Decimal)
+    return is_inexact and isclose(one, other, rel_tol=1e-9, abs_tol=1e-9)

@@ -5,6 +5,8 @@ an event is first applied to two copies of the state. For the second copy, the c
 opposite order. Only a difference between the results fails the command, so a method may put the time in a log line, or
 empty a set with ``pop()``. A replay has no trials, so stored events stay readable.
 
+A trial costs several commands, and the pick is a guess. So the trials of each event class have an allowance of time.
+
 A set of numbers has the same order in each replay of all events, and keeps it here. ``snapshot_audit`` ends the
 snapshots of a type whose results depend on that order.
 """
@@ -12,7 +14,7 @@ snapshots of a type whose results depend on that order.
 from __future__ import annotations
 
 import operator
-from collections import Counter
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
@@ -22,17 +24,25 @@ from types import FunctionType, MethodType
 from typing import Any, Final
 from uuid import UUID
 
-from actorkit.analysis.doubts import SEEING_ORDER, is_clock, is_draw
+from actorkit.analysis.doubts import SEEING_ORDER, is_clock, is_draw, is_record_class, varying_defaults
 from actorkit.analysis.instrumenting import current, instrumented
 from actorkit.analysis.sources import is_own_module
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.checks.audit import encode_roughly, find_public_change
+from actorkit.persistence.checks.watch_time import Allowances
 from actorkit.persistence.declaration import EntityType
 from actorkit.serialization import plain
 
-_BYTES_PER_EVENT: Final = 8_000
-"""After a trial that passes with ten times as large a state, the next ten events of that class get none."""
+_STATE_MAX_BYTES: Final = 256_000
+"""The trial of a larger state would stall the node."""
+_REPORTING_PACKAGES: Final = frozenset({"logging", "loguru", "opentelemetry", "prometheus_client", "structlog"})
+_REPORTS: Final = frozenset(
+    {
+        *("critical", "debug", "error", "exception", "info", "log", "warning"),
+        *("add", "dec", "inc", "observe", "record", "set"),
+    }
+)
 _LATER: Final = timedelta(days=11_111, hours=7, minutes=17, seconds=23)
 _NUMBERS: Final = (int, float, Decimal, UUID)
 _PARTS_MAX: Final = 100
@@ -41,39 +51,47 @@ _PARTS_MAX: Final = 100
 class Trials:
     """Limits the work that the trials of one node take."""
 
-    def __init__(self) -> None:
-        self._skipped: Counter[tuple[EntityType, type[Any]]] = Counter()
+    def __init__(self, stopwatch_s: Callable[[], float]) -> None:
+        self._stopwatch_s = stopwatch_s
+        self._allowances = Allowances(stopwatch_s)
 
     def check(self, entity_type: EntityType, state: Any, event: Any) -> None:
         """Raise ``DeclarationError`` if the event gives two different states."""
         key = entity_type, event.__class__
-        if self._skipped[key]:
-            self._skipped[key] -= 1
+        if not self._allowances.has_time(key):
             return
-        self._skipped[key] = try_out(entity_type, state, event) // _BYTES_PER_EVENT
+        began_s = self._stopwatch_s()
+        try:
+            try_out(entity_type, state, event, _STATE_MAX_BYTES)
+        except DeclarationError:
+            self._allowances.lift(key)
+            raise
+        self._allowances.spend(key, began_s)
 
 
-def try_out(entity_type: EntityType, state: Any, event: Any) -> int:
-    """Raise ``DeclarationError`` if the event gives two different states. Return the size of the encoded state."""
+def try_out(entity_type: EntityType, state: Any, event: Any, state_max_bytes: int = sys.maxsize) -> None:
+    """Raise ``DeclarationError`` if the event gives two different states."""
     encoding = entity_type.state_encoding
     _, _, event_encoding, apply = entity_type.emitted[event.__class__]
     results: list[bytes] = []
     trials: list[_Trial] = []
     try:
         data = encode_roughly(state)
+        if len(data) > state_max_bytes:
+            return
         for is_second in (False, True):
             copy = encoding.decode(data)
-            trial = _Trial(copy, is_second=is_second)
+            trial = _Trial(entity_type.state, is_second=is_second)
             trials.append(trial)
-            trial.apply(apply, event_encoding.decode(event_encoding.encode(event)))
+            trial.run(apply, copy, event_encoding.decode(event_encoding.encode(event)))
             results.append(encode_roughly(copy))
     except Exception:  # noqa: BLE001 - a state need not be serializable, and the real application reports its own errors
-        return 0
+        return
     what = "draws a random value"
     if not trials[0].has_drawn:
         path = _difference(entity_type, *results)
         if path is None:
-            return len(data)
+            return
         what = f"gives two different values of {path} for one event"
     remedy = "Take the time, ids and random values in the command, and put them in the event"
     if trials[1].has_reversed:
@@ -86,8 +104,8 @@ def try_out_defaults(entity_type: EntityType, events: Sequence[NewEvent]) -> Non
     stored = [(number, each.type, each.version, each.payload, 0) for number, each in enumerate(events, 1)]
     results: list[bytes] = []
     with suppress(Exception):
-        for _ in range(2):
-            state = entity_type.new_state()
+        for is_second in (False, True):
+            state = _Trial(entity_type.state, is_second=is_second).run(entity_type.state)
             entity_type.fold(state, entity_type.name, stored, 0)
             results.append(encode_roughly(state))
     if len(results) < 2:
@@ -104,24 +122,25 @@ def _difference(entity_type: EntityType, one: bytes, other: bytes) -> str | None
     if one == other:
         return None
     encoding = entity_type.state_encoding
-    return find_public_change(encoding, one, other) or find_public_change(encoding, other, one)
+    find = partial(find_public_change, encoding, allows_rounding=True)
+    return find(one, other) or find(other, one)
 
 
 class _Trial:
     """Gets the reports of an instrumented ``@applies`` method, in the place of an ``UndoLog``."""
 
-    def __init__(self, state: Any, *, is_second: bool) -> None:
-        self._state = state
+    def __init__(self, state_class: Any, *, is_second: bool) -> None:
+        self._state_class = state_class
         self.has_drawn = False
         self.has_reversed = False
         self._is_second = is_second
         self._is_seeded = False
 
-    def apply(self, method: Any, event: Any) -> None:
+    def run(self, function: Any, *args: Any) -> Any:
         outer = current.log
         current.log = self
         try:
-            self.call(method)(self._state, event)
+            return self.call(function)(*args)
         finally:
             current.log = outer
 
@@ -136,11 +155,15 @@ class _Trial:
             return MethodType(self.call(function.__func__), function.__self__)
         if self._is_own(function):
             return instrumented(function) or function
+        if _is_report(function):
+            return _ignore
         if is_draw(function):
             self._note_draw(function.__name__)
         if self._is_second:
             if is_clock(function):
                 return partial(_later, function)
+            if is_record_class(function) and varying_defaults(function, self._state_class):
+                return partial(self._make_later, function)
             name = getattr(function, "__name__", "")
             if name == "pop" and self._reverses(getattr(function, "__self__", None)):
                 return partial(_pop_last, function.__self__)
@@ -151,14 +174,23 @@ class _Trial:
     def _is_own(self, function: Any) -> bool:
         if type(function) is not FunctionType:
             return False
-        return is_own_module(str(function.__globals__.get("__name__")), self._state.__class__)
+        return is_own_module(str(function.__globals__.get("__name__")), self._state_class)
 
     def _note_draw(self, name: str) -> None:
         """Two draws often agree, so a comparison would miss them. After ``seed`` they are left to the comparison."""
-        if name == "seed":
+        if name in ("seed", "setstate"):
             self._is_seeded = True
-        elif not self._is_seeded:
+        elif name != "getstate" and not self._is_seeded:
             self.has_drawn = True
+
+    def _make_later(self, record: Any, /, *args: Any, **named: Any) -> Any:
+        """Create a record whose default factories, such as ``date.today``, see this trial's clock."""
+        given = {*named, *(plain.field_names(record) or ())[: len(args)]}
+        factories = varying_defaults(record, self._state_class)
+        with suppress(TypeError):  # The constructor need not take each field by its name.
+            defaults = {name: self.call(factory)() for name, factory in factories.items() if name not in given}
+            return record(*args, **named, **defaults)
+        return record(*args, **named)
 
     def _call_in_order(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
         return function(*map(self.iterated, args), **named)
@@ -183,6 +215,18 @@ class _Trial:
                     self.has_reversed = True
                     return True
         return False
+
+
+def _is_report(function: Any) -> bool:
+    """Return whether a call writes a log line or a metric, which must not show a trial or its clock."""
+    if type(function) is not MethodType:
+        return function is print
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    return package in _REPORTING_PACKAGES and getattr(function, "__name__", "") in _REPORTS
+
+
+def _ignore(*args: Any, **named: Any) -> None:
+    pass
 
 
 def _pop_last(members: set[Any]) -> Any:

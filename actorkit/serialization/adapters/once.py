@@ -8,6 +8,7 @@ from copy import copy, deepcopy
 from typing import Any
 
 import msgspec
+from pydantic import WrapValidator
 
 from actorkit.errors import DeclarationError
 from actorkit.logs import here
@@ -33,6 +34,9 @@ class ConvertingOnce(ForObjects):
             # For each argument that is this very object: whether the validator has converted it.
             sources = [has for has, each in zip(has_it, call.args, strict=False) if each is value]
             if any(sources) and is_own_text(value):
+                if isinstance(item, WrapValidator):
+                    # The checks that it wraps belong to this place, and have not run yet.
+                    return rest[0](value)
                 return value
             is_raw = not any(sources) and (self.is_parameter or bool(sources))
             if is_raw or not any(has_it):

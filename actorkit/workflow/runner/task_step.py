@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from functools import partial
 
+from actorkit._util.old_runs import is_in_old_run
 from actorkit.errors import Rejected
 from actorkit.process import is_shutdown
 from actorkit.workflow.attempt.failure_log import log_failure
@@ -104,6 +105,7 @@ class TaskStep(OpenStep):
 
     def _store(self, reply: tuple[object] | Rejected) -> None:
         step = self.step
+        leniency = is_in_old_run.set(self.is_of_old_run)
         try:
             if isinstance(reply, Rejected):
                 stored = b"", encode_checked_rejection(reply, is_from_group=self.is_rejected_in_group)
@@ -116,4 +118,6 @@ class TaskStep(OpenStep):
                 self.dispatcher.hold(self, f"The {what} of {step.key} cannot be stored: {error}", error_text(error))
                 return
             stored = b"", ABANDONED
+        finally:
+            is_in_old_run.reset(leniency)
         self.dispatcher.finish(self, *stored)

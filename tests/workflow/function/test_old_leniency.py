@@ -12,6 +12,7 @@ from tests.persistence.actors import Account
 from tests.workflow.kit import Approval, reaches
 
 pytestmark = pytest.mark.thorough
+SYSTEMS = []
 
 
 @step(name="lenient-note")
@@ -40,6 +41,35 @@ async def test_an_old_run_replays_and_finishes(actor_system, monkeypatch):
     run = (await actor_system(Account, journal=system.store)).get(booking, "r")
     await run.signal(Approval())
     assert await run.result() == 18
+
+
+@step(name="lenient-look-up")
+async def look_up() -> dict[str, Any]:
+    return {"at": datetime(2027, 1, 4, 9, tzinfo=ZoneInfo("Europe/London"))}
+
+
+@step(name="lenient-pay")
+async def pay() -> None:
+    call = SYSTEMS[-1].get(Account, "a").put(1)
+    if call:
+        await call
+
+
+@workflow(name="lenient-steps")
+async def with_steps(run: Run) -> int:
+    await pay()
+    return (await look_up())["at"].hour
+
+
+async def test_the_steps_of_an_old_run_work_as_before(actor_system, monkeypatch):
+    system = await actor_system(Account)
+    SYSTEMS.append(system)
+    monkeypatch.setattr(transitions, "RULES", 5)
+    run = system.get(with_steps, "r")
+    await run.start()
+    await reaches(run, "done")
+    SYSTEMS.clear()
+    assert await run.result() == 9
 
 
 async def test_a_new_run_is_held(actor_system):
