@@ -78,24 +78,40 @@ def defaults_in_use(cls: Any, stored: Iterable[str], *, with_factories: bool) ->
             for name in {*record.added} - schema[stored_number].fields.keys():
                 if not with_factories and (number, name) in builder.computed:
                     continue
+                field = joined(path, name)
+                if path and record.tag is not None:
+                    # The members of a union share their path, and each may have its own default.
+                    field = f"{path}({record.tag[1]}).{name}"
                 default = record.defaults.get(name, "")
                 if default != again[number].defaults.get(name, ""):
-                    defaults[joined(path, name)] = []
+                    defaults[field] = []
                 elif default in ("", "made anew"):
-                    defaults[joined(path, name)] = [default]
-                elif any(shape.kind == "record" for shape in record.fields[name]):
-                    defaults |= _parts(f"{joined(path, name)}.", msgspec.msgpack.decode(bytes.fromhex(default)))
+                    defaults[field] = [default]
+                elif _has_record(record.fields[name]):
+                    value = msgspec.msgpack.decode(bytes.fromhex(default))
+                    defaults |= _parts(f"{field}.", value)
+                    if value.__class__ is dict and all(shape.kind != "record" for shape in record.fields[name]):
+                        defaults[f"{field}."] = [repr([*value])]
                 else:
-                    defaults[joined(path, name)] = [default, *_as_other_number(default)]
+                    defaults[field] = [default, *_as_other_number(default)]
     return defaults
 
 
+def _has_record(type: Type) -> bool:
+    return any(shape.kind == "record" or any(map(_has_record, shape.parts)) for shape in type)
+
+
 def _parts(path: str, value: Any) -> dict[str, list[str]]:
-    if value.__class__ is not dict:
+    if value.__class__ is dict:
+        parts = {path: ["a record"]}
+        items = value.items()
+    elif value.__class__ is list:
+        parts = {path: [f"{len(value)} elements"]}
+        items = enumerate(value)
+    else:
         encoded = msgspec.msgpack.encode(value).hex()
         return {path: [encoded, *_as_other_number(encoded)]}
-    parts = {path: ["a record"]}
-    for name, each in value.items():
+    for name, each in items:
         if not str(name).startswith("__"):  # These keys describe a model, and hold no value of it.
             parts |= _parts(f"{path}{name}.", each)
     return parts

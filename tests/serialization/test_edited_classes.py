@@ -119,18 +119,22 @@ async def deploy(url, *specs, writes=True):
     return sum(each["event"] == "schema.possible_rename" for each in logs)
 
 
-async def start(url, *fields):
-    """Start a release whose event has these fields, and store nothing."""
+async def start(url, *fields, writes=False):
+    """Start a release whose event has these fields. With ``writes``, store an event with their defaults."""
     event = record_of(Event, fields)
 
     class Nothing(State):
         @applies(event)
         def paid(self, event) -> None: ...
 
-    class Invoice(PersistentActor[Nothing, event]): ...
+    class Invoice(PersistentActor[Nothing, event]):
+        @command
+        def pay(self) -> None:
+            self.emit(event())
 
-    async with ActorSystem(url, shards=1, entities=[Invoice]):
-        pass
+    async with ActorSystem(url, shards=1, entities=[Invoice]) as system:
+        if writes:
+            await system.get(Invoice, "a").pay()
 
 
 @pytest.mark.verifies("P16")
@@ -165,6 +169,38 @@ async def test_a_default_may_be_widened_and_its_record_may_gain_a_field(url):
     await start(url, ("tip", float, added(default=0.0)), price(1, ("note", str, added(default=""))))
     with pytest.raises(EventMismatch, match=r"'price\.cents'"):
         await start(url, price(2))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_list", [True, False])
+async def test_the_records_in_a_default_collection_may_gain_a_field(url, is_list):
+    def prices(count, *more):
+        record = record_of(msgspec.Struct, [("cents", int, field(default=1)), *more])
+        if is_list:
+            return "prices", list[record], added(default_factory=lambda: [record()] * count)
+        return "prices", dict[str, record], added(default_factory=lambda: dict.fromkeys("ab"[:count], record()))
+
+    await deploy(url)
+    await start(url, prices(1))
+    await start(url, prices(1, ("note", str, added(default=""))))
+    with pytest.raises(EventMismatch, match="'prices': its default has changed"):
+        await start(url, prices(2))
+
+
+@pytest.mark.thorough
+async def test_the_members_of_a_union_may_add_one_field_with_different_defaults(url):
+    def payment(*fees):
+        members = []
+        for name, fee in zip(["Card", "Bank"], fees, strict=True):
+            fields = [] if fee is None else [("fee", int, added(default=fee))]
+            members.append(msgspec.defstruct(name, fields, tag=True))
+        return "how", members[0] | members[1] | None, field(default=None)
+
+    await start(url, payment(None, None), writes=True)
+    await start(url, payment(1, None))
+    await start(url, payment(1, 2))
+    with pytest.raises(EventMismatch, match=r"'how\(Card\)\.fee': its default has changed"):
+        await start(url, payment(2, 2))
 
 
 async def test_a_new_field_whose_default_differs_each_time_does_not_start(url):
