@@ -111,8 +111,10 @@ def _changed_by(node: ast.AST) -> ast.AST | None:
             return node
         case ast.Attribute(holder, name) if name in CHANGING:
             return holder
-        case ast.Call(ast.Name(name) | ast.Attribute(ast.Name("heapq" | "bisect"), name), [first, *_]):
-            return first if name in CHANGING else None
+        case ast.Call(ast.Name(name) | ast.Attribute(ast.Name("heapq" | "bisect"), name), [first, *_]) if (
+            name in CHANGING
+        ):
+            return first
         case _:
             return None
 
@@ -121,7 +123,10 @@ def _attributes_in(chain: ast.AST | None) -> Iterator[str]:
     while isinstance(chain, ast.Attribute | ast.Subscript | ast.Call):
         if isinstance(chain, ast.Attribute):
             yield chain.attr
-        chain = chain.func if isinstance(chain, ast.Call) else chain.value
+        if isinstance(chain, ast.Call):
+            chain = chain.func
+        else:
+            chain = chain.value
 
 
 def may_change_field(function: FunctionType, owner: Any, state: Any) -> bool:

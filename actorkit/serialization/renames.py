@@ -104,7 +104,7 @@ def _has_record(type: Type) -> bool:
 def _parts(path: str, value: Any) -> dict[str, list[str]]:
     if value.__class__ is dict:
         parts = {path: ["a record"]}
-        items = value.items()
+        items: Iterable[tuple[Any, Any]] = value.items()
     elif value.__class__ is list:
         parts = {path: [f"{len(value)} elements"]}
         items = enumerate(value)

@@ -80,7 +80,9 @@ class Audit:
 
     def find_change(self, replayed: Any, *, allows_rounding: bool = False) -> str | None:
         """Return the path of a value that is different in a replay of the same version, or ``None``."""
-        is_equal = _is_close if allows_rounding else _is_equal
+        is_equal = _is_equal
+        if allows_rounding:
+            is_equal = _is_close
         found: list[list[Any]] = [[replayed]]
         for column in self._columns:
             try:
