@@ -10,7 +10,11 @@ import pytest
 from actorkit import Debounce, Event, PersistentActor, Run, State, applies, command, query, step, workflow
 from actorkit._util.unix_time import from_unix_us
 from actorkit.limits import Limit, Rule
+from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.decision import current_decision
 from actorkit.persistence.records import StoredCall, StoredReminder, decode_stored_call, decode_stored_reminder
+from actorkit.persistence.reminders import set_reminder
+from actorkit.persistence.stored_timers import BEAT
 from tests.workflow.kit import restarted
 
 pytestmark = pytest.mark.thorough
@@ -65,7 +69,13 @@ class Bell(PersistentActor[Rings, Rang | Planned], name="wrong-clock.Bell"):
 
     @command
     def ring_regularly(self) -> None:
-        self.context.every("ring", DELAY.total_seconds(), Bell.ring)
+        """Store the reminder that ``context.every`` has stored up to release 0.9.0."""
+        decision = current_decision()
+        interval_us = DELAY // timedelta(microseconds=1)
+        ring = self.ring()
+        ring.close()
+        beat = Call(NOWHERE, decision.entity.pid, BEAT, ("ring", interval_us, "ring", ring.encoded_args))
+        set_reminder(decision, "ring", decision.time_us + interval_us, decision.stored(beat)[1])
 
     @query
     def times(self) -> tuple[datetime, ...]:
@@ -97,7 +107,6 @@ async def test_a_cycle_keeps_its_pace_across_a_restart_and_sees_its_delays(actor
 
 
 @pytest.mark.parametrize("how", ["from now", "on the clock", "regularly"])
-@pytest.mark.filterwarnings("ignore:.*context.every")
 async def test_a_reminder_is_neither_early_nor_late(actor_system, how):
     bell = (await actor_system(Bell)).get(Bell, "b")
     await while_ahead(actor_system, bell.ring)
