@@ -1,102 +1,87 @@
-"""Notices a call that a workflow function or a step makes, and drops without having awaited it.
+"""Notices a statement of a workflow function or a step that makes a call, and discards it without ``await``.
 
-Only a call that its task drops alone, before the next ``await`` and the next call, counts. Another drop proves no
-mistake: the code may have kept the call for a case that never came, or a cancelled task may have held it.
+Such a call is the value of an expression statement, or a part of that value: ``charge(order)``, a helper that returns
+it, or ``[charge(each) for each in orders]``. Python frees it in the instruction that discards the value, on every
+replay. No other unused call proves a mistake: it may be a default that was replaced, or a compensation that was never
+needed, and the garbage collector may free it at any time.
 """
 
 from __future__ import annotations
 
-import asyncio
+import dis
+import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
+from contextvars import ContextVar
 from functools import partial, wraps
-from types import CoroutineType
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from types import CodeType, CoroutineType, FrameType
+from typing import Any, Final, TypeVar, cast
 
 from actorkit._util.coroutine_like import CoroutineLike, looks_async
 from actorkit._util.nested_loops import current_loop
 from actorkit._util.old_runs import is_in_old_run
-from actorkit.errors import HoldRun, Rejected
-from actorkit.persistence.calls import Call, unsent_watcher
+from actorkit.errors import HoldRun
+from actorkit.persistence.calls import unsent_watcher
 from actorkit.workflow.model.failures import mark_permanent
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-_Moment: TypeAlias = tuple[int, int, int]
-"""A turn, the id of a task, and the number of calls so far."""
-
+_POP_TOP: Final = dis.opmap["POP_TOP"]
+_FRAMES_MAX: Final = 12
+"""How far up the stack the discarding statement may be. actorkit's own functions take up to half of these frames."""
 _AWAIT_IT: Final = "Write await before it, or call its close() if it should not run."
 _RUN_IT: Final = "A plain def cannot await it. Pass it to asyncio.run(...), or make the step async."
 
-
-def _current_task_id() -> int:
-    loop = current_loop()
-    if loop is None:
-        return 0
-    return id(asyncio.current_task(loop))
+_def_step: Final[ContextVar[tuple[object, list[str]] | None]] = ContextVar("actorkit_def_step", default=None)
+"""The event loop of a ``def`` step, which is ``None`` except on virtual time, and the calls that it has left unused."""
 
 
 class DroppedCalls:
-    """Watches the calls of one workflow function. ``watch`` is its ``unsent_watcher``."""
+    """Watches the calls of one workflow function, or of one attempt of a step. ``watch`` is its ``unsent_watcher``."""
 
-    turn = 0
-    """The owner raises this number whenever its tasks wait."""
     call = ""
-    """The first dropped call that counts, if any."""
-    can_await = True
-    """False in a ``def`` step. It cannot keep calls for a later ``await``, so those that it drops together count."""
-    _made = 0
-    _is_from_handler = False
-    _dropped_at: _Moment | None = None
-    _kept_until: _Moment | None = None
+    """The first call that a statement has discarded, if any."""
 
     def watch(self) -> Callable[[str], None]:
-        """Return the function that reports a call which is made now, if that call is dropped."""
-        if self.can_await:
-            self._made += 1
-        return partial(self._note, (self.turn, _current_task_id(), self._made), sys.exception() is not None)
+        """Return the function that reports a call which is made now, if that call is freed unused."""
+        # The frames themselves would keep their variables alive, and so the call.
+        made_at: list[tuple[CodeType, int]] = []
+        frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+        for _ in range(_FRAMES_MAX):
+            if frame is None:
+                break
+            made_at.append((frame.f_code, frame.f_lasti))
+            frame = frame.f_back
+        return partial(self._note, made_at)
 
-    def _note(self, made_at: _Moment, is_from_handler: bool, call: str) -> None:
-        now = self.turn, _current_task_id(), self._made
-        if made_at != now:
-            # The code keeps calls for later. A list of unused compensations takes its newest one with it.
-            self._kept_until = now
-            if self._dropped_at == now:
-                self.call = ""
-        elif not self.call and self._kept_until != now:
+    def _note(self, made_at: list[tuple[CodeType, int]], call: str) -> None:
+        frame = inspect.currentframe()
+        # A compiled ``__del__`` has no frame.
+        while frame is not None and frame.f_code.co_name in ("_note", "_note_unused", "__del__"):
+            frame = frame.f_back
+        if frame is None or self.call:
+            return
+        if any(code is frame.f_code and _discards(code, offset, frame.f_lasti) for code, offset in made_at):
             self.call = call
-            self._dropped_at = now
-            self._is_from_handler = is_from_handler
-
-    def note_error(self) -> None:
-        """Excuse the dropped call, because an error may have come between the call and its ``await``.
-
-        An example is ``gather(first(), second(check()))``. A call that handles the error has no such excuse.
-        """
-        if not self._is_from_handler:
-            self.call = ""
 
     def error(self, caller: str, remedy: str = _AWAIT_IT) -> HoldRun:
         return HoldRun(f"{caller} has called {self.call:.200}, which never ran, because nothing awaited it. {remedy}")
-
-
-class DroppedInStep(DroppedCalls):
-    """Watches the calls of one attempt of a step. In a thread without an event loop, the turn never ends."""
-
-    def watch(self) -> Callable[[str], None]:
-        loop = current_loop()
-        if loop is not None:
-            loop.call_soon(self._end_turn)
-        return super().watch()
-
-    def _end_turn(self) -> None:
-        self.turn += 1
 
     def check_step(self, step: str, remedy: str = _AWAIT_IT) -> None:
         """Raise ``HoldRun`` if the step has dropped a call."""
         if self.call:
             raise self.error(f"Step {step!r}", remedy)
+
+
+def _discards(code: CodeType, made_at: int, freed_at: int) -> bool:
+    """Return True if the instruction at the offset ``freed_at`` discards the value of the statement at ``made_at``."""
+    if freed_at <= made_at or code.co_code[freed_at] != _POP_TOP:
+        return False
+    # An instruction has two bytes. After a conditional expression, ``POP_TOP`` has no position of its own.
+    positions = list(code.co_positions())[made_at // 2 : freed_at // 2 + 1]
+    lines = [(first, last) for first, last, _, _ in positions if first and last]
+    return bool(lines) and lines[-1][0] <= lines[0][0] <= lines[-1][1]
 
 
 class _TrackedCall(CoroutineLike[Any]):
@@ -165,19 +150,8 @@ class _TrackedCall(CoroutineLike[Any]):
     __hash__ = object.__hash__
 
     def __del__(self) -> None:
-        on_dropped = self._on_dropped
-        if on_dropped is not None:
-            self._stop_watching()
-            on_dropped(self._name)
-
-    def _stop_watching(self) -> None:
-        """Keep the parts from passing for other calls that are dropped together with this one."""
-        self._on_dropped = None
-        for part in self._parts:
-            if isinstance(part, _TrackedCall):
-                _TrackedCall._stop_watching(part)
-            elif isinstance(part, Call):
-                part.on_unsent = None
+        if self._on_dropped is not None:
+            self._on_dropped(self._name)
 
     def __repr__(self) -> str:
         return f"<call of {self._name}>"
@@ -189,12 +163,20 @@ def tracked(name: str, call: Coroutine[Any, Any, T], *parts: object) -> Coroutin
     ``parts`` are the calls that it would await. They are closed with it, if it has not begun.
     """
     watch = unsent_watcher.get()
-    if watch is None:
-        return call
-    on_dropped = watch()
+    on_dropped = None if watch is None else watch()
+    def_step = _def_step.get()
+    if def_step is not None and def_step[0] is current_loop():
+        on_dropped = partial(_note_unused, def_step[1], on_dropped)
     if on_dropped is None:
         return call
     return cast("Coroutine[Any, Any, T]", _TrackedCall(name, call, parts, on_dropped))
+
+
+def _note_unused(unused: list[str], report: Callable[[str], None] | None, call: str) -> None:
+    """A plain ``def`` cannot await, so ``receipt = charge(order)`` is a mistake too, unless an error interrupts it."""
+    unused.append(call)
+    if report is not None:
+        report(call)
 
 
 def tracks_calls(method: F) -> F:
@@ -207,25 +189,22 @@ def tracks_calls(method: F) -> F:
     return cast("F", looks_async(call))
 
 
-def call_def_step(name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
-    """Call the function of a ``def`` step. Raises ``HoldRun`` if it has dropped a call."""
-    dropped = DroppedInStep()
-    dropped.can_await = False
-    token = unsent_watcher.set(dropped.watch)
+def call_def_step(name: str, dropped: DroppedCalls, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    """Call the function of a ``def`` step that ``dropped`` watches. Raises ``HoldRun`` if it has dropped a call."""
+    unused: list[str] = []
+    token = _def_step.set((current_loop(), unused))
     try:
         result = function(*args, **kwargs)
-    except Rejected:
-        dropped.note_error()
-        dropped.check_step(name, _RUN_IT)
-        raise
     finally:
-        unsent_watcher.reset(token)
+        _def_step.reset(token)
+    if unused:
+        dropped.call = unused[0]
     dropped.check_step(name, _RUN_IT)
     return result
 
 
 async def call_async_step(
-    name: str, dropped: DroppedInStep, function: Callable[..., Coroutine[Any, Any, T]], /, *args: Any, **kwargs: Any
+    name: str, dropped: DroppedCalls, function: Callable[..., Coroutine[Any, Any, T]], /, *args: Any, **kwargs: Any
 ) -> T:
     """Call the function of a step that ``dropped`` watches. Raises ``HoldRun`` if it has dropped a call."""
     result = await function(*args, **kwargs)

@@ -70,7 +70,6 @@ async def invoke(
             await recover_django(error)
         rejection = rejection_in(error)
         if rejection is not None:
-            attempt.dropped.note_error()
             attempt.dropped.check_step(attempt.step)
         if rejection is not None and rejection is not error:
             attempt.is_rejected_in_group = work.transaction is None

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.workflow.attempt.dropped_calls import DroppedInStep
+from actorkit.workflow.attempt.dropped_calls import DroppedCalls
 from actorkit.workflow.attempt.time_limit import TimeLimit
 
 
@@ -57,7 +57,7 @@ class Attempt:
         self.claim: Claim | None = None
         self.digests: Callable[[], Iterable[bytes]] = tuple
         """With a ``claim``, returns the hash of the step's arguments, and then the hashes that they may have had."""
-        self.dropped = DroppedInStep()
+        self.dropped = DroppedCalls()
         self.is_of_old_run = False
         """True if the run has replay rules before 6, which let a step drop a call, or test one for truth."""
         self.has_checked_result = False

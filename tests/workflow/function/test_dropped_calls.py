@@ -11,7 +11,7 @@ from actorkit import Rejected, Run, State, StateActor, Worker, Workers, command,
 from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, settings, slow, take_back
 
-pytestmark = pytest.mark.filterwarnings("ignore:.* was never awaited")
+pytestmark = [pytest.mark.each_python, pytest.mark.filterwarnings("ignore:.* was never awaited")]
 
 __all__ = ["no_effects"]
 
@@ -50,7 +50,6 @@ CALLS = {
     "start": lambda run: run.get(child, "c").start(),
     "dropped-child/c": lambda run: run.get(child, "c")(),
     "Run.do": lambda run: run.do(act("charged"), undo=take_back),
-    "Run.do, which": lambda run: run.do(run.get(child, "c")(), undo=take_back("charged")),
     "Run.step": lambda run: run.step("charge", lambda: act("charged")),
     "Run.wait": lambda run: run.wait(Approval),
 }
@@ -147,14 +146,7 @@ async def drops_in_a_closure():
     act("charged")
 
 
-@step
-def assigns_in_a_def() -> None:
-    _charged = act("charged")
-    _shipped = act("shipped")
-
-
 STEPS = {
-    "assigns_in_a_def": lambda run: assigns_in_a_def(),
     "drops": lambda run: drops(),
     "drops_on_a_worker": lambda run: drops_on_a_worker(),
     "drops_in_a_handler": lambda run: drops_in_a_handler(),
@@ -195,6 +187,10 @@ async def drops_what_a_helper_returns():
     await returns_the_call()
 
 
+async def drops_a_list():
+    [act("charged") for _ in range(2)]
+
+
 async def drops_a_wrapped_call():
     asyncio.wait_for(
         act("charged"),
@@ -206,15 +202,20 @@ async def drops_on_a_condition():
     act("charged") if effects else act("paid")
 
 
-async def drops_two_calls():
+async def drops_and_is_rejected():
     act("charged")
-    act("shipped")
+    raise Rejected("no")
+
+
+async def drops_beside_an_unused_call():
+    unused = act("unused")
+    await slow("checked", 1)
+    act("charged")
+    del unused
 
 
 async def compares_a_call():
-    state = act("charged")
-    await slow("checked", 1)
-    if state == "charged":
+    if act("charged") == "charged":
         await act("shipped")
 
 
@@ -222,9 +223,11 @@ WRONG = {
     each.__name__: each
     for each in (
         drops_what_a_helper_returns,
+        drops_a_list,
         drops_a_wrapped_call,
         drops_on_a_condition,
-        drops_two_calls,
+        drops_and_is_rejected,
+        drops_beside_an_unused_call,
         compares_a_call,
     )
 }
@@ -326,6 +329,18 @@ async def is_rejected_between_calls():
     await asyncio.gather(act("never"), act(checked("")))
 
 
+async def keeps_one_compensation():
+    compensations = []
+    await slow("booked", 1)
+    compensations.append(take_back("booked"))
+
+
+async def withdraws_a_compensation():
+    compensations = [take_back("never")]
+    await act("booked")
+    compensations.pop()
+
+
 async def returns_early():
     calls = [act("never") for _ in range(3)]
     if len(calls) < 5:
@@ -347,6 +362,36 @@ async def replaces_a_default():
     await call
 
 
+async def picks_from_a_table():
+    await {"post": act("post"), "courier": act("never")}["post"]
+
+
+async def only_if(is_wanted, call):
+    if is_wanted:
+        await call
+
+
+async def passes_a_call_to_a_helper():
+    await only_if(False, act("never"))
+
+
+async def catches_an_error_between_calls():
+    with suppress(Rejected):
+        await asyncio.gather(act("never"), act(checked("")))
+
+
+async def stops_at_the_shorter_list():
+    for _, call in zip([1], [act("due"), act("never")], strict=False):
+        await call
+
+
+async def collects_garbage():
+    cycle = [act("never")]
+    cycle.append(cycle)
+    del cycle
+    gc.collect(1)
+
+
 CORRECT = {
     each.__name__: each
     for each in (
@@ -356,9 +401,16 @@ CORRECT = {
         closes_a_call,
         awaits_what_is_a_coroutine,
         is_rejected_between_calls,
+        keeps_one_compensation,
+        withdraws_a_compensation,
         returns_early,
         leaves_a_loop,
         replaces_a_default,
+        picks_from_a_table,
+        passes_a_call_to_a_helper,
+        catches_an_error_between_calls,
+        stops_at_the_shorter_list,
+        collects_garbage,
     )
 }
 
