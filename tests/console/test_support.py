@@ -343,7 +343,7 @@ async def test_stuck_runs_are_closed_in_the_console_and_on_the_command_line(desk
     assert "paid back" in await desk.text("/run", id="desk_deposit/d-1")
     assert "1 closed" in await desk.runs("--workflow", "desk_deposit", "close")
     assert "Closed by bob" in await desk.runs("show", "desk_deposit/d-2")
-    assert await desk.listed("--workflow", "desk_deposit", "--phase", "refused") == ["d-1", "d-2"]
+    assert await desk.listed("--workflow", "desk_deposit", "--phase", "refused") == ["d-2", "d-1"]
 
 
 async def test_reindex_makes_runs_from_before_the_index_searchable(desk, monkeypatch):

@@ -20,6 +20,7 @@ from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import Account
 from tests.persistence.kit import Nodes
+from tests.support.waiting import until
 
 KEYS = [f"k{number}" for number in range(6)]
 
@@ -162,6 +163,7 @@ async def test_changes_come_as_they_happen(nodes: Nodes) -> None:
     system = await nodes.start()
     view = system.view(Account.total)
     await system.get(Account, "a").put(1)
+    await until(lambda: not view.incomplete)
     told: list[Change[int]] = []
 
     async def follow() -> None:

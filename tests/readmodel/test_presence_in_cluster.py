@@ -29,7 +29,7 @@ def shown(node, presence=vans):
 
 
 async def agreed(cluster, expected):
-    await every(lambda: all(shown(each) == expected and not view_of(each).incomplete for each in running(cluster)))
+    await every(lambda: all(not view_of(each).incomplete and shown(each) == expected for each in running(cluster)))
 
 
 async def hold(node, key, value):
