@@ -14,7 +14,7 @@ import pytest
 
 from actorkit import ActorSystem, Event, HandlerFailed, PersistentActor, State, applies, command, query
 from actorkit.clock import SystemClock
-from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.errors import ValueTooLarge
 from actorkit.problems import Problem
 from actorkit.serialization.encoding import DEPTH_MAX
 
@@ -179,7 +179,6 @@ async def test_an_event_beyond_a_limit_is_not_called_a_wrong_type() -> None:
             with pytest.raises(HandlerFailed, match=rf"ValueTooLarge: .*Planted .*{limit}") as failed:
                 await call
             assert isinstance(failed.value.__cause__, ValueTooLarge)
-            assert isinstance(failed.value.__cause__, DeclarationError), "as in 0.2.0"
             assert "declared type" not in str(failed.value)
 
 

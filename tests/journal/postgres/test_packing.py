@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple
 
 from actorkit._postgres import packed
+from actorkit._postgres.driver import identifier
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
@@ -121,6 +122,7 @@ async def test_batches_go_on_when_a_restore_takes_the_domains_away(postgres, poo
 @pytest.mark.parametrize("suffix", ["", ' "$1{packed_heads}" {schema}'])
 async def test_a_number_beyond_64_bits_is_refused_alone(postgres, suffix):
     schema = postgres.new_schema() + suffix
+    await sql(postgres, f"CREATE SCHEMA {identifier(schema)}")
     async with journal_at(f"{postgres.url}&schema={quote(schema)}", None) as journal:
         await take_shards(journal, range(2))
         first, second = await journal.append(appends(0, time_us=2**63))
