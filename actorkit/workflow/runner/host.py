@@ -143,6 +143,8 @@ class RunHost:
         self._stalled = StalledRuns(self.services, self._coordinators, self._idle)
         self._has_room = asyncio.Event()
         self._is_polling = False
+        self._unknown: set[str] = set()
+        """The workflows that had an active run before the program had declared or used them."""
         """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
@@ -167,6 +169,7 @@ class RunHost:
             served=self._served,
             evicted=self.evicted,
             committed=self._committed,
+            registered=self._registered,
             may_hand_off=self.services.grace.is_over,
             put_off=self.services.grace.call_off,
         )
@@ -265,6 +268,15 @@ class RunHost:
         unread = self._unread.of_shard(shard.number)
         unread.shards[shard.number] = None
         unread.has_any.set()
+
+    def _registered(self, entity_type: EntityType) -> None:
+        """Continue the runs of a workflow that the program has declared after the node's start."""
+        if entity_type.name not in self._unknown:
+            return
+        self._unknown.remove(entity_type.name)
+        for shard in self.region.shards:
+            if shard.epoch:
+                self._look_for_runs(shard)
 
     def evicted(self, shard: Shard) -> None:
         """Discard the executions of a lost shard's runs. The shard's next owner continues them."""
@@ -367,6 +379,7 @@ class RunHost:
             workflow = self.region.known(pid.type).cls.workflow
         except ConfigurationError as error:
             _log.error("workflow.unknown", run=stream, why=str(error))
+            self._unknown.add(pid.type)
             return
         self.begun += 1
         channels = Channels(f"{shard.tenure}.{self.begun}", partial(self._streamer.changed, stream))

@@ -6,6 +6,7 @@ import asyncio
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Run, step, workflow
 from actorkit.ids import PersistenceId
@@ -17,6 +18,7 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.persistence.kit import start, turns
 from tests.support.waiting import spin_until
+from tests.workflow.kit import restarted, slow
 
 pytestmark = pytest.mark.thorough
 
@@ -197,3 +199,23 @@ async def test_a_held_run_stays_held_when_a_step_fails_while_that_is_stored(
     await turns()
     notes = [each.run for batch in journal.batches for each in batch if each.stream == "wake-ups-half-broken/r"]
     assert [note.phase for note in notes if note is not None] == ["running", "held"]
+
+
+async def test_an_open_run_continues_once_the_program_shows_which_workflow_has_its_name(actor_system):
+    def declare():
+        @workflow(name="wake-ups-declared-late")
+        async def late(run: Run) -> str:
+            await slow("long", 600)
+            return "done"
+
+        return late
+
+    first, second = declare(), declare()
+    system = await actor_system()
+    await system.get(first, "r").start()
+    with capture_logs() as logs:
+        system = await restarted(actor_system, system)
+        await asyncio.sleep(10)
+    assert "workflow.unknown" in [each["event"] for each in logs]
+    async with asyncio.timeout(3_600):
+        assert await system.get(second, "r").result() == "done"
