@@ -102,10 +102,11 @@ def _has_record(type: Type) -> bool:
 
 
 def _parts(path: str, value: Any) -> dict[str, list[str]]:
-    if value.__class__ is dict:
+    cls: Any = value.__class__
+    if cls is dict:
         parts = {path: ["a record"]}
         items: Iterable[tuple[Any, Any]] = value.items()
-    elif value.__class__ is list:
+    elif cls is list:
         parts = {path: [f"{len(value)} elements"]}
         items = enumerate(value)
     else:

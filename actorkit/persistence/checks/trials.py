@@ -21,7 +21,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
 from types import FunctionType, MethodType
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID
 
 from actorkit.analysis.doubts import SEEING_ORDER, is_clock, is_draw, is_record_class, varying_defaults
@@ -154,7 +154,7 @@ class _Trial:
         if type(function) is MethodType and self._is_own(function.__func__):
             return MethodType(self.call(function.__func__), function.__self__)
         if self._is_own(function):
-            return instrumented(function) or function
+            return instrumented(cast("Any", function)) or function
         if _is_report(function):
             return _ignore
         if is_draw(function):
@@ -165,8 +165,9 @@ class _Trial:
             if is_record_class(function) and varying_defaults(function, self._state_class):
                 return partial(self._make_later, function)
             name = getattr(function, "__name__", "")
-            if name == "pop" and self._reverses(getattr(function, "__self__", None)):
-                return partial(_pop_last, function.__self__)
+            owner: Any = getattr(function, "__self__", None)
+            if name == "pop" and self._reverses(owner):
+                return partial(_pop_last, owner)
             if name in SEEING_ORDER:
                 return partial(self._call_in_order, function)
         return function

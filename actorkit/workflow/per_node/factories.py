@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.variables import attributes, is_constant, is_record, is_same
@@ -38,7 +38,7 @@ def difference(first: object, second: object) -> str:
 
 def _parts_of(value: Any) -> dict[str, Any] | None:
     """Return the contents of code or of an immutable value, by their step in a path. Other objects give ``None``."""
-    cls: Any = type(value)
+    cls = cast("Any", type(value))
     own = attributes(value)
     if cls is CellType:
         return {"": own.get("cell_contents")}

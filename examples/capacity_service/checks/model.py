@@ -488,8 +488,9 @@ def _told(answer: _Answer, operation: Operation) -> PoolSeen | None:
         # Other details may be missing, but not the successor.
         said = {"moved_to": None, **operation.details}
         return answer.after if all(said.get(name, value) == value for name, value in answer.members.items()) else None
-    said = {"confirmed": False, **operation.value}
-    if any(said.get(name) != value for name, value in answer.members.items()):
+    said = operation.value
+    with_defaults = {"confirmed": False, **said}
+    if any(with_defaults.get(name) != value for name, value in answer.members.items()):
         return None
     if answer.makes_id is None:
         return answer.after
