@@ -102,13 +102,13 @@ def _has_record(type: Type) -> bool:
 
 
 def _parts(path: str, value: Any) -> dict[str, list[str]]:
-    cls: Any = value.__class__
-    if cls is dict:
+    if value.__class__ is dict:
         parts = {path: ["a record"]}
         items: Iterable[tuple[Any, Any]] = value.items()
-    elif cls is list:
-        parts = {path: [f"{len(value)} elements"]}
-        items = enumerate(value)
+    elif value.__class__ is list:
+        elements: list[Any] = value
+        parts = {path: [f"{len(elements)} elements"]}
+        items = enumerate(elements)
     else:
         encoded = msgspec.msgpack.encode(value).hex()
         return {path: [encoded, *_as_other_number(encoded)]}
