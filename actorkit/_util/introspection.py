@@ -1,4 +1,4 @@
-"""Reads the signatures of users' functions in the same way on each supported Python."""
+"""Inspects users' functions and their callers in the same way on each supported Python."""
 
 from __future__ import annotations
 
@@ -30,3 +30,15 @@ def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
             return dict(frame.f_locals)
         frame = frame.f_back
     return {}
+
+
+def is_in_task_repr() -> bool:
+    """Return whether ``repr(task)`` has called the caller. Newer Pythons test the task's coroutine for truth."""
+    frame = inspect.currentframe()
+    # A compiled caller has no frame.
+    for _ in range(2):
+        if frame is not None:
+            frame = frame.f_back
+        if frame is not None and frame.f_globals.get("__name__") == "asyncio.base_tasks":
+            return True
+    return False

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, Type
 
 from actorkit._util.coroutine_like import CoroutineLike
 from actorkit._util.deadlines import Bucket
+from actorkit._util.introspection import is_in_task_repr
 from actorkit._util.old_runs import is_in_old_run
 from actorkit._util.version import is_compiled
 from actorkit.call_context import ambient, capture
@@ -227,7 +228,7 @@ class Call(CoroutineLike[R]):
     def __bool__(self) -> bool:
         if self.target is NOWHERE:
             raise TypeError(f"{self!r} is a call, not its reply, and an entity cannot wait for the reply. {_SHARE}")
-        if is_in_old_run.get():
+        if is_in_old_run.get() or is_in_task_repr():
             return True
         raise TypeError(
             f"{self!r} is a call, not its reply. Write await before it. To test for a missing call, use `is None`."

@@ -195,6 +195,16 @@ def test_a_task_can_be_named_printed_and_listed_and_never_starts_eagerly():
     assert played(body()) == ("echo#1", "echo#2")
 
 
+async def test_the_task_of_an_entitys_call_can_be_printed(actor_system):
+    call = (await actor_system(Account)).get(Account, "a").put(1)
+    task = asyncio.create_task(call, name="deposit")
+    assert "name='deposit'" in repr(task)
+    with pytest.raises(TypeError, match="await"):
+        bool(call)
+    await task
+    assert "finished" in repr(task)
+
+
 def test_as_completed_starts_coroutines_in_the_order_of_the_list():
     async def numbered(number):
         return number, await echo("a")

@@ -18,6 +18,7 @@ from types import CodeType, CoroutineType, FrameType
 from typing import Any, Final, TypeVar, cast
 
 from actorkit._util.coroutine_like import CoroutineLike, looks_async
+from actorkit._util.introspection import is_in_task_repr
 from actorkit._util.nested_loops import current_loop
 from actorkit._util.old_runs import is_in_old_run
 from actorkit.errors import HoldRun
@@ -135,7 +136,7 @@ class _TrackedCall(CoroutineLike[Any]):
                 part.close()
 
     def __bool__(self) -> bool:
-        if is_in_old_run.get():
+        if is_in_old_run.get() or is_in_task_repr():
             return True
         remedy = "Write await before it. To test for an optional call, write `is not None`."
         raise mark_permanent(TypeError(f"{self!r} is not its result. {remedy}"))
