@@ -61,9 +61,10 @@ async def test_the_limit_of_a_body_holds_for_its_decompressed_size(
     assert reply.status == status
 
 
-async def test_unknown_query_parameters_are_ignored(service: Client) -> None:
+async def test_a_probe_and_a_link_to_the_page_may_have_parameters(service: Client) -> None:
     assert (await service.get("/health/ready?x=1")).status == 200
-    assert (await service.request("POST", "/rpc/availability?x=1", data=b"{}", headers=JSON)).status == 200
+    async with aiohttp.ClientSession() as session, session.get(f"{service.base}/?utm_source=mail") as page:
+        assert page.status == 200
 
 
 async def test_head_works_wherever_get_does(service: Client) -> None:

@@ -57,62 +57,40 @@ async def test_long_keys_differ_in_their_last_character_on_every_call(service):
     assert each.body["results"][0]["body"]["version"] == 2
 
 
-async def test_a_parameter_that_would_have_no_effect_is_refused(service):
-    await service.pool()
-    await service.reserve(quantity=3, reservation_id="a")
-    data = json.dumps({"reservation_id": "p~a"})
-    for query in ("quantity=1", "quantity=x", "only_unconfirmed=true"):
-        reply = await service.request("POST", f"/rpc/release?{query}", data=data, headers=JSON)
-        assert "JSON body" in reply.body["detail"]
-    for path in ("pools/p?at_version=1&at_version=2", "pools/p/reservations?confirmed=true"):
-        assert (await service.get(f"/rpc/{path}")).problem == "invalid-request", path
-    for path in ("pools/p/reservations?at_version=1", "reservations/p~a?at_time=2020-05-01T19:00:00Z"):
-        assert (await service.get(f"/rpc/{path}")).problem == "invalid-request", path
-    assert (await service.get("/rpc/pools/p?_=17")).body["reserved"] == 3
+async def test_every_call_refuses_an_unknown_parameter(service):
+    routes = {(method, path) for path, methods in DOCUMENT["paths"].items() for method in methods}
+    routes |= {("get", "/rpc/availability/changes"), ("get", "/page/state"), ("get", "/openapi.json")}
+    routes -= {("get", "/health/live"), ("get", "/health/ready")}
+    async with aiohttp.ClientSession(service.base) as session:
+        for method, route in routes:
+            path = route.format(pool_id="p", reservation_id="p~a")
+            async with session.request(method, f"{path}?dry_run=true") as reply:
+                assert reply.status == 400, route
+                assert "dry_run" in await reply.text(), route
+    assert (await service.get("/rpc/cancel?dry_run=true")).status == 404
 
 
 @pytest.mark.parametrize(
     ("call", "body"),
     [
-        ("reserve?quantity=2", {"pool_id": "p"}),
-        ("reserve?hold_s=60", {"pool_id": "p"}),
-        ("reserve-all?hold_s=60", {"reservations": [{"pool_id": "p"}]}),
-        ("reserve-each?quantity=2", {"reservations": [{"pool_id": "p"}]}),
-        ("release?quantity=3", {"reservation_id": "p~a", "quantity": 2}),
-        ("release-all?quantity=1", {"releases": [{"reservation_id": "p~a"}]}),
-        ("change?pool_id=q", {"reservation_id": "p~a", "quantity": 1}),
-        ("availability?pool_id=p", {}),
-        ("availability?labels[kind]=gpu", {}),
-        ("availability?at_version=1", {}),
+        ("reserve?dry_run=true", {"pool_id": "p"}),
+        ("reserve?dry_run", {"pool_id": "p"}),
+        ("release?qty=1", {"reservation_id": "p~a"}),
+        ("release?quantity=1", {"reservation_id": "p~a", "quantity": 1}),
     ],
 )
-async def test_a_parameter_that_the_body_lacks_or_contradicts_is_refused(service, call, body):
+async def test_a_write_with_a_parameter_changes_nothing(service, call, body):
     await service.pool()
     await service.reserve(quantity=3, reservation_id="a")
-    assert (await service.post(call, body)).problem == "invalid-request"
+    assert "JSON body" in (await service.post(call, body)).body["detail"]
     assert (await service.get("/rpc/pools/p")).body["version"] == 2
 
 
-@pytest.mark.parametrize(
-    ("call", "body", "reserved"),
-    [
-        ("reserve?pool_id=p&quantity=2", {"pool_id": "p", "quantity": 2}, 5),
-        ("reserve?quantity=1&hold_s=", {"pool_id": "p"}, 4),
-        ("reserve?version=2&type=web&time=17&region=eu&tag=a&tag=b&idempotency_key=k", {"pool_id": "p"}, 4),
-        ("reserve-all?pool_id=p", {"reservations": [{"pool_id": "p"}]}, 4),
-        ("reserve-each?quantity=1", {"reservations": [{"pool_id": "p"}]}, 4),
-        ("release?quantity=1&pool_id=p", {"reservation_id": "p~a", "quantity": 1}, 2),
-        ("release?quantity=3", {"reservation_id": "p~a"}, 0),
-        ("change?pool_id=p", {"reservation_id": "p~a", "quantity": 1}, 1),
-        ("pools?closed=True", {"pool_id": "p", "closed": True}, 3),
-        ("availability?pool_ids=p&limit=1000", {"pool_ids": ["p"]}, 3),
-    ],
-)
-async def test_a_parameter_that_changes_nothing_is_ignored_as_in_0_8_0(service, call, body, reserved):
+async def test_a_read_names_the_parameters_that_it_takes(service):
     await service.pool()
-    await service.reserve(quantity=3, reservation_id="a")
-    assert (await service.post(call, body)).status == 200
-    assert (await service.get("/rpc/pools/p?version=1&time=17&_=1&_=2&pool_id=p")).body["reserved"] == reserved
+    assert "at_version" in (await service.get("/rpc/pools/p?version=2")).body["detail"]
+    assert "status" in (await service.get("/rpc/pools/p/reservations?state=held")).body["detail"]
+    assert (await service.get("/rpc/pools/p?at_version=1&at_version=2")).problem == "invalid-request"
     assert (await service.get("/rpc/pools/p?at_version=1&at_version=1")).body["version"] == 1
 
 

@@ -94,10 +94,6 @@ class Batch:
         """The headers of the items' problems, such as ``Retry-After``."""
 
     @property
-    def valid_items(self) -> list[ReserveEachItem]:
-        return list(self._items.values())
-
-    @property
     def token(self) -> str:
         """The consistency token for all results."""
         return encode_writes(map(Token._make, self._versions.items()))
