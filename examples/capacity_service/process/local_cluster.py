@@ -60,11 +60,15 @@ def _operations_address() -> Address:
 
 def _things_to_try(program: Program, urls: list[str], operations: Address, processes: dict[str, Process]) -> str:
     kills = ", ".join(f"kill -9 {process.pid} ({name})" for name, process in processes.items())
+    replay = ["replay", "--url", ",".join(urls)]
+    tokens = variable("ACTORKIT_HTTP_TOKENS")
+    if tokens:
+        replay += ["--http-tokens", os.path.abspath(tokens)]
     return f"""\
 Open {urls[0]} in a browser. Stop with Ctrl-C.
 
 Replay 119,390 real hotel bookings from another terminal:
-  {program.hint("replay", "--url", ",".join(urls))}
+  {program.hint(*replay)}
 Kill a node meanwhile: {kills}
 Look inside with the console: http://{operations}/console
 """

@@ -193,7 +193,12 @@ class ServiceClient:
     Use it as an async context manager. With ``follow_hints=False`` the nodes always take turns.
     """
 
-    def __init__(self, urls: Sequence[str], *, connections: int, patience_s: float, follow_hints: bool = True) -> None:
+    def __init__(
+        self, urls: Sequence[str], *, connections: int, patience_s: float, follow_hints: bool = True, token: str = ""
+    ) -> None:
+        self._headers: dict[str, str] = {}
+        if token:
+            self._headers["Authorization"] = f"Bearer {token}"
         self._urls = [url.rstrip("/") for url in urls]
         self._next_url = 0
         self._follow_hints = follow_hints
@@ -208,6 +213,7 @@ class ServiceClient:
     async def __aenter__(self) -> ServiceClient:
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=self._connections),
+            headers=self._headers,
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=ATTEMPT_TIMEOUT_S),
             skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding"),

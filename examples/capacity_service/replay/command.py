@@ -25,6 +25,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from examples.capacity_service.http.requests import ITEMS_MAX
+from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.options import Seconds
 from examples.capacity_service.replay.bookings import (
     CapacityRule,
@@ -74,6 +75,23 @@ def _parse_urls(context: click.Context, option: click.Parameter, values: tuple[s
     return tuple(dict.fromkeys(urls))
 
 
+def _read_token(context: click.Context, option: click.Parameter, file: Path | None) -> str:
+    """Return the file's first token that may do everything."""
+    if file is None:
+        return ""
+    try:
+        text = file.read_text("utf-8-sig")
+        tokens = BearerTokens.parse(text)
+    except UnicodeDecodeError:
+        raise click.BadParameter("it is not UTF-8; save it as UTF-8") from None
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(str(error)) from error
+    for word in text.split():
+        if tokens.role(f"Bearer {word}") == "":
+            return word
+    raise click.BadParameter("the replay creates pools, so it needs a token without a role")
+
+
 def _parse_capacity(context: click.Context, option: click.Parameter, value: str) -> CapacityRule:
     try:
         return CapacityRule.parse(value)
@@ -89,6 +107,13 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
     callback=_parse_urls,
     default=("http://127.0.0.1:8080",),
     help="A node's URL, or several separated by commas. May be repeated.",
+)
+@click.option(
+    "--http-tokens",
+    "token",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    callback=_read_token,
+    help="A file of bearer tokens, such as that of the nodes. The replay sends the first one that has no role.",
 )
 @click.option(
     "--speed",
@@ -162,6 +187,7 @@ def replay(
     owner_hints: bool = True,
     holds: bool = False,
     abandon_percent: int = ABANDON_PERCENT,
+    token: str = "",
 ) -> None:
     """Replay real hotel bookings and check the results.
 
@@ -189,7 +215,9 @@ def replay(
             opened = stack.enter_context(report.open("wb")) if report is not None else None
         except OSError as error:
             raise click.ClickException(f"The report {report} cannot be written: {error.strerror}") from error
-        client = ServiceClient(urls, connections=concurrency, patience_s=patience, follow_hints=owner_hints)
+        client = ServiceClient(
+            urls, connections=concurrency, patience_s=patience, follow_hints=owner_hints, token=token
+        )
         try:
             driver, asked, took_s = _run(
                 _replay(console, client, urls, stream, expected, concurrency, speed, prefix, reads, opened, atomic)
