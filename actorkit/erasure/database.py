@@ -36,6 +36,10 @@ class Database(Protocol):
         """Runs a statement with the placeholders ``$1``, ``$2``, and returns its rows."""
         ...
 
+    async def read(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+        """Like ``run``, and faster for a frequent statement that changes nothing."""
+        ...
+
     async def close(self) -> None: ...
 
 
@@ -86,6 +90,8 @@ class SqliteDatabase:
 
     async def run(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
         return await asyncio.to_thread(self._run, statement.replace("$", "?"), arguments)
+
+    read = run
 
     def _run(self, statement: str, arguments: tuple[object, ...]) -> list[tuple[Any, ...]]:
         try:

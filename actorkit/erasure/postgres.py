@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any, Final
 
 from actorkit._postgres.address import check_new_schema, parse_address
@@ -12,6 +13,7 @@ from actorkit._postgres.driver import FAILURES, Connection, identifier
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.pool import Pool
 from actorkit._postgres.servers import Servers
+from actorkit._postgres.session import Session
 from actorkit.errors import JournalUnavailable, VaultError
 from actorkit.journal.settings import PostgresSettings
 
@@ -49,20 +51,29 @@ class PostgresDatabase:
         async with self._transaction() as connection:
             return [tuple(row) for row in await connection.fetch(statement, *arguments)]
 
+    async def read(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+        async with self._session() as session:
+            return [tuple(row) for row in await session.run(statement, arguments)]
+
     @asynccontextmanager
     async def _transaction(self) -> AsyncGenerator[Connection]:
+        async with self._session() as session:
+            await session.raw.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+            await session.raw.fetch(_SET_UP, identifier(self._schema))
+            yield session.raw
+            await session.raw.execute("COMMIT")
+
+    @asynccontextmanager
+    async def _session(self) -> AsyncGenerator[Session]:
         if self._pool is None:
-            servers = Servers(self._address, None, _SETTINGS, self._password)
+            servers = Servers(replace(self._address, schema=self._schema), None, _SETTINGS, self._password)
             self._pool = Pool(servers, _SETTINGS, size=_SETTINGS.connections_max, most=_SETTINGS.connections_max)
         pool = self._pool
         try:
             session = await pool.take()
             try:
                 async with asyncio.timeout(_SETTINGS.answer_timeout_s):
-                    await session.raw.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
-                    await session.raw.fetch(_SET_UP, identifier(self._schema))
-                    yield session.raw
-                    await session.raw.execute("COMMIT")
+                    yield session
             except BaseException:
                 pool.drop(session)
                 raise

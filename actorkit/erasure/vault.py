@@ -271,8 +271,8 @@ class Vault:
 
     async def _key(self, digest: bytes) -> bytes | Erasure | None:
         """Returns a subject's key or its erasure. Completes an erasure that only one of the databases has."""
-        stored = await self._keys.run(_KEY, digest)
-        listed = await self._list.run(_LISTED, digest)
+        stored = await self._keys.read(_KEY, digest)
+        listed = await self._list.read(_LISTED, digest)
         is_destroyed = bool(stored) and stored[0][2] is not None
         if listed and not is_destroyed:
             await self._keys.run(_DESTROY, *listed[0])

@@ -24,6 +24,7 @@ from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, SubjectErased, VaultError
 from actorkit.persistence.history import plain
 from actorkit.serialization.encoding import Encoding
+from tests.support.pgbouncer import running_pgbouncer
 
 pytestmark = [pytest.mark.each_python, pytest.mark.dependency("cryptography")]
 
@@ -120,6 +121,42 @@ async def test_processes_that_start_and_seal_at_once_agree_on_one_vault_and_one_
             return await vault.seal("ann", "x")
 
     assert len(set(await asyncio.gather(*(seal() for _ in range(6))))) == 1
+
+
+@pytest.mark.slow
+async def test_opening_a_value_takes_one_statement_in_each_database(postgres, monkeypatch):
+    async with Schemas(postgres).vault() as vault:
+        sealed = await vault.seal("ann", "secret")
+        sent = []
+
+        def count(cls, name):
+            method = getattr(cls, name)
+
+            def counted(*args, **options):
+                sent.append(method.__qualname__)
+                return method(*args, **options)
+
+            monkeypatch.setattr(cls, name, counted)
+
+        for name in ("execute", "fetch", "prepare"):
+            count(asyncpg.Connection, name)
+        count(asyncpg.prepared_stmt.PreparedStatement, "fetch")
+        assert await vault.open(sealed) == "secret"
+        assert sent == ["PreparedStatement.fetch"] * 2
+
+
+@pytest.mark.slow
+async def test_two_vaults_behind_one_pooler_keep_to_their_own_schemas(postgres):
+    sites = Schemas(postgres), Schemas(postgres)
+    with running_pgbouncer(postgres, "transaction") as url:
+        for each in sites:
+            each.url = url
+        async with sites[0].vault() as one, sites[1].vault() as other:
+            first = await one.seal("ann", "first")
+            second = await other.seal("ann", "second")
+            await one.erase("ann")
+            opened = await asyncio.gather(*(each for _ in range(20) for each in (one.open(first), other.open(second))))
+    assert opened == [None, "second"] * 20
 
 
 async def test_values_come_back_with_their_types(tmp_path):
