@@ -468,6 +468,8 @@ class Skimmed(NamedTuple):
 
 DELETED_TYPE: Final = "actorkit.Deleted"
 """The type of the event that deletes an entity."""
+CHECKPOINT_TYPE: Final = "actorkit.Checkpoint"
+"""The type of an event that holds a whole state, and so replaces all earlier events."""
 
 
 class ScannedStream(NamedTuple):

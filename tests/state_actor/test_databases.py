@@ -11,10 +11,11 @@ import asyncpg
 import httpx
 import pytest
 
-from actorkit import ActorSystem, Client, Deleted, Sealed, State, StateActor, Vault, command, query
+from actorkit import ActorSystem, Client, Deleted, Sealed, ShardedActor, State, StateActor, Vault, command, query
 from actorkit.errors import ActorkitError
 from actorkit.http import Allow, Api
 from actorkit.journal.archive.archiver import archive_journal
+from actorkit.persistence.activating.activation import SHORT_EVENTS, Activator
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from tests.cli.kit import command as cli
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
@@ -90,6 +91,52 @@ async def test_a_short_lived_program_removes_replaced_states_when_it_stops(datab
         async with node(database.url) as system:
             await update(system, 10)
     assert (await database.rows())["record"] == len(IDS)
+
+
+class Kiosk(ShardedActor[Count], name="state.kiosk"):
+    @command
+    async def add(self, n: int) -> int:
+        self.state.total += n
+        await self.save()
+        return self.state.total
+
+
+@pytest.mark.parametrize("cls", [Counter, Kiosk])
+@pytest.mark.parametrize("has_archive", [False, True])
+async def test_entities_whose_earlier_states_are_gone_share_the_read_that_activates_them(
+    database, tmp_path, monkeypatch, cls, has_archive
+):
+    updates = SHORT_EVENTS + 5
+    async with node(database.url) as system:
+        await asyncio.gather(*(system.get(cls, id).add(1) for _ in range(updates) for id in IDS))
+        if has_archive:
+            later = datetime.now(UTC) + timedelta(days=3)
+            await archive_journal(system.store, to=tmp_path / "archive", older_than=timedelta(days=2), now=later)
+        await asyncio.gather(*(system.get(cls, id).add(1) for id in IDS))
+    alone = []
+    activate_alone = Activator.activate_alone
+
+    def counted(self, entity):
+        alone.append(entity.stream)
+        activate_alone(self, entity)
+
+    monkeypatch.setattr(Activator, "activate_alone", counted)
+    async with node(database.url) as system:
+        assert await asyncio.gather(*(system.get(cls, id).add(1) for id in IDS)) == [updates + 2] * len(IDS)
+    assert alone == []
+
+
+async def test_the_key_of_an_archived_state_is_found_after_a_shared_activation(database, tmp_path):
+    async with node(database.url) as system:
+        counter = system.get(Counter, "a")
+        await counter.add.options(idempotency_key="k")(1)
+        await counter.add(1)
+        later = datetime.now(UTC) + timedelta(days=3)
+        await archive_journal(system.store, to=tmp_path / "archive", older_than=timedelta(days=2), now=later)
+        await counter.add(1)
+    async with node(database.url) as system:
+        assert await system.get(Counter, "a").add.options(idempotency_key="k")(1) == 1
+        assert await system.get(Counter, "a").read() == Count(3)
 
 
 async def test_archived_states_are_read_and_removed(database, tmp_path):

@@ -32,7 +32,18 @@ from actorkit.journal.archive.reader import find_archive as find_archive
 from actorkit.journal.archive.segments import fingerprint, fingerprints_of
 from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import EventReader, parts_of
-from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, KeyCursor, KeyPage, Recorded, Skimmed, StreamStart
+from actorkit.journal.records import (
+    CHECKPOINT_TYPE,
+    DELETED_TYPE,
+    UNDECIDED,
+    AskedKey,
+    EventPage,
+    KeyCursor,
+    KeyPage,
+    Recorded,
+    Skimmed,
+    StreamStart,
+)
 
 _PAGE_MAX_BYTES: Final = 4 << 20
 _KEYS_PER_SEGMENT: Final = 256
@@ -101,12 +112,13 @@ class ArchivedLog:
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         """Read the first events of many streams from the database alone, so that none waits for the archive.
 
-        A stream whose first events are not in the database gets ``events=None``, and must be recovered separately.
+        A stream that needs events which are not in the database gets ``events=None``, and must be recovered separately.
         """
-        return [
-            each if not each.events or _page_follows(each.events, 0) else StreamStart(None, each.keyed)
-            for each in await self._database.read_starts(streams, limit=limit)
-        ]
+        found = await self._database.read_starts(streams, limit=limit)
+        if all(each.events is None or _page_follows(each.events, 0) for each in found):
+            return found
+        has_archive = await self._index.is_used()
+        return [_usable(each, has_archive=has_archive) for each in found]
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
         return await self._database.skim_events(stream, first=first, last=last)
@@ -251,6 +263,22 @@ class _WithoutArchive:
         if not _page_follows(found, after) and await self._archive.has_events_after(stream, after):
             raise NeedsArchive
         return found
+
+
+def _usable(start: StreamStart, *, has_archive: bool) -> StreamStart:
+    """Drop the events of a stream that lacks its first ones, unless they begin with one that replaces all earlier."""
+    page = start.events
+    if page is None or _page_follows(page, 0):
+        return start
+    if _page_follows(page, page.sequences[0] - 1):
+        first_type = page.kinds[0][0]
+        if first_type in (CHECKPOINT_TYPE, DELETED_TYPE) and not has_archive:
+            return start
+        # A reader may want the archived past of a deleted entity, but never the past of a checkpoint.
+        if first_type == CHECKPOINT_TYPE:
+            # An archived record may have an idempotency key.
+            return StreamStart(page, keyed=True)
+    return StreamStart(None, start.keyed)
 
 
 def _records_follow(records: Sequence[Recorded], after: int) -> bool:

@@ -78,15 +78,16 @@ MARK = "FROM meta WHERE name = 'feature:archive'"
 _READ_STARTS = f"""
     WITH wanted(n, name) AS (VALUES {{wanted}}),
     asked(events) AS (VALUES (?)),
-    start(n, stream, snapshot, keyed, head) AS MATERIALIZED (
+    start(n, stream, snapshot, keyed, first, head) AS MATERIALIZED (
         SELECT n, stream.id, EXISTS (SELECT 1 FROM snapshot WHERE snapshot.stream = wanted.name),
             EXISTS (SELECT 1 FROM record WHERE record.stream = stream.id AND key IS NOT NULL),
+            (SELECT min(sequence) FROM record WHERE record.stream = stream.id AND sequence > 0),
             (SELECT max(sequence) FROM record WHERE record.stream = stream.id)
         FROM wanted LEFT JOIN stream ON stream.name = wanted.name WHERE wanted.name IS NOT NULL),
     event(n, row, total) AS MATERIALIZED (
         SELECT n, row, sum(length(payload)) OVER (ORDER BY n, sequence)
         FROM start CROSS JOIN record ON record.stream = start.stream
-            AND sequence BETWEEN 1 AND (SELECT events FROM asked) WHERE NOT snapshot)
+            AND sequence BETWEEN first AND first - 1 + (SELECT events FROM asked) WHERE NOT snapshot)
     SELECT (SELECT json_group_array(json_array(n, snapshot, keyed, coalesce(head, 0),
                 CASE WHEN keyed AND NOT snapshot AND coalesce(head, 0) <= (SELECT events FROM asked)
                     AND NOT EXISTS (SELECT 1 {MARK})

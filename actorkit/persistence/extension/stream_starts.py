@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from actorkit.journal.protocols import Append, NewEvent, StreamOrigin
-from actorkit.journal.records import DELETED_TYPE
+from actorkit.journal.records import CHECKPOINT_TYPE, DELETED_TYPE
 from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.extension.attachments import Attachment
 from actorkit.persistence.state import Apply, State
@@ -27,7 +27,7 @@ class Deleted(Event, name=DELETED_TYPE):
     """
 
 
-class Checkpoint(Event, name="actorkit.Checkpoint"):
+class Checkpoint(Event, name=CHECKPOINT_TYPE):
     """The whole state of a built-in entity, so that retention can remove the events before this one."""
 
     state: bytes
