@@ -1,7 +1,7 @@
 # docker build -t capacity-service -f deploy/Dockerfile .
 #
-# It runs the capacity service. For your own application, put its files into deploy/app, and change only the command
-# in compose.yaml or kubernetes.yaml.
+# It runs the capacity service, which needs a file of tokens: mount one, and name it in ACTORKIT_HTTP_TOKENS.
+# For your own application, put its files into deploy/app, and change only the command in compose.yaml or kubernetes.yaml.
 #
 # It has actorkit in pure Python. For the compiled form, add --build-arg COMPILED=1.
 

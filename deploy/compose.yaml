@@ -3,6 +3,9 @@
 #   docker compose -f deploy/compose.yaml up --build
 #
 # Ports are published on loopback only: 8080 to 8082 for the nodes' HTTP, and 9090 for Prometheus.
+# Clients and the page need the token that the first `up` generates:
+#
+#   docker compose -f deploy/compose.yaml exec n1 cat /run/capacity/tokens
 #
 # The nodes' image has no pg_dump. To back up the database:
 #
@@ -17,7 +20,7 @@ x-node: &node
   pull_policy: never
   entrypoint: ["actorkit"]
   # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
-  command: ["demo", "node"]
+  command: ["demo", "node", "--http-tokens", "/run/capacity/tokens"]
   environment: &environment
     # All that a node has to know. It meets the others there.
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@postgres/capacity
@@ -32,6 +35,7 @@ x-node: &node
   # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
   volumes:
     - locks:/var/lib/actorkit
+    - http-tokens:/run/capacity:ro
   # The longest that leaving takes, with a leave delay of 5 s.
   stop_grace_period: 60s
   healthcheck:
@@ -54,7 +58,7 @@ services:
       test: ["CMD", "pg_isready", "-h", "127.0.0.1", "-U", "capacity"]
       interval: 1s
       retries: 60
-  # Creates the journal unless it exists, and writes its operator token for Prometheus.
+  # Creates the journal unless it exists, and likewise a token for clients. Writes the operator token for Prometheus.
   setup:
     image: capacity-service
     build:
@@ -68,9 +72,12 @@ services:
     # Your application's file may have the number of shards.
     command:
       - >-
+        [ -s /run/capacity/tokens ]
+        || python -c 'import secrets; print(secrets.token_hex(24))' > /run/capacity/tokens;
         if [ -f actorkit.toml ]; then export ACTORKIT_CONFIG=actorkit.toml; fi;
         actorkit journal init "$$ACTORKIT_JOURNAL" && actorkit journal token > /run/actorkit/token
     volumes:
+      - http-tokens:/run/capacity
       - token:/run/actorkit
     depends_on:
       postgres:
@@ -101,5 +108,6 @@ services:
 
 volumes:
   journal:
+  http-tokens:
   locks:
   token:

@@ -1,9 +1,11 @@
 # Three nodes of the capacity service, with their journal in a PostgreSQL that you have. First the image, in a registry that
-# the cluster can read, under the name that stands below; then the journal's address, with its password:
+# the cluster can read, under the name that stands below; then the journal's address, with its password, and the clients' tokens:
 #
 #   docker build -t registry.example.com/capacity-service:1 -f deploy/Dockerfile .
 #   docker push registry.example.com/capacity-service:1
 #   kubectl create secret generic capacity-journal --from-literal=url=postgresql://user:password@host/database
+#   openssl rand -hex 24 > tokens.txt
+#   kubectl create secret generic capacity-tokens --from-file=tokens=tokens.txt
 #   kubectl apply -f deploy/kubernetes.yaml
 #
 # Nodes meet in the journal, and connect to each other's pods directly.
@@ -95,12 +97,17 @@ spec:
       volumes:
         - name: locks
           emptyDir: {}
+        - name: http-tokens
+          secret:
+            secretName: capacity-tokens
+            # Your own application does not need it. The capacity service refuses to start without it.
+            optional: true
       containers:
         - name: node
           image: registry.example.com/capacity-service:1
           command: ["actorkit"]
           # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
-          args: ["demo", "node"]
+          args: ["demo", "node", "--http-tokens", "/run/capacity/tokens"]
           env:
             - name: ACTORKIT_JOURNAL
               valueFrom:
@@ -150,6 +157,9 @@ spec:
           volumeMounts:
             - name: locks
               mountPath: /var/lib/actorkit
+            - name: http-tokens
+              mountPath: /run/capacity
+              readOnly: true
           resources:
             requests:
               cpu: "1"

@@ -43,8 +43,9 @@ jobs:
         run: |
           docker compose -f deploy/compose.yaml build setup
           docker compose -f deploy/compose.yaml up --detach
+          token=$(docker compose -f deploy/compose.yaml exec -T n1 cat /run/capacity/tokens)
           curl --fail --silent --show-error --retry 60 --retry-delay 2 --retry-all-errors \
-            --json '{"pool_id": "gpu", "capacity": 8}' http://127.0.0.1:8080/rpc/pools
+            --oauth2-bearer "$token" --json '{"pool_id": "gpu", "capacity": 8}' http://127.0.0.1:8080/rpc/pools
       - name: Do the same with the starter, which serves FastAPI
         run: |
           docker tag capacity-service localhost/actorkit

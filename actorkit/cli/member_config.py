@@ -40,6 +40,7 @@ _OTHER_VARIABLES: Final = frozenset(
         "NODES",
         "OPERATOR",
         "SLOT",
+        "SLOTS",
         "VAULT",
     )
 )
@@ -249,9 +250,9 @@ def _is_service_link(name: str) -> bool:
 
 
 def unknown_variables() -> dict[str, str | None]:
-    """Return the ``ACTORKIT_`` variables that nothing reads, each with a similar one that exists.
+    """Return the `ACTORKIT_` variables that the running command does not know, each with a similar one or `None`.
 
-    They are no error: the program may read them itself, or they may be meant for another release.
+    `actorkit node` only logs them: the program may read them itself, or they may be meant for another release.
     """
     command = click.get_current_context().command
     assert isinstance(command, MemberCommand)

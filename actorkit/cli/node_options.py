@@ -8,7 +8,7 @@ from actorkit._util.stray_text import variable
 from actorkit.cli.config import placed
 from actorkit.cli.config_file import ConfigError
 from actorkit.cli.config_options import env_option
-from actorkit.cli.member_config import MemberCommand, member_config_option, place_of
+from actorkit.cli.member_config import MemberCommand, member_config_option, place_of, unknown_variables
 from actorkit.cli.serving import check_http, check_journal, member_options, pop_member_options, report_checked
 from actorkit.remoting.security import host_and_port
 
@@ -26,5 +26,6 @@ __all__ = [
     "pop_member_options",
     "report_checked",
     "shown",
+    "unknown_variables",
     "variable",
 ]

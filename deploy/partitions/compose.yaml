@@ -3,6 +3,10 @@
 #   docker compose -f deploy/partitions/compose.yaml up --build
 #
 # Ports are published on loopback only: 8080 to 8082 for the nodes' HTTP, and 9090 for Prometheus.
+# Clients and the page need the token that the first `up` generates:
+#
+#   docker compose -f deploy/partitions/compose.yaml exec n1 cat /run/capacity/tokens
+#
 # To see an outage, pause or stop the service db1 or db1-standby. The entities of partition 0 keep working.
 #
 # Nothing here promotes a standby, and a partition commits nothing without one. In production, give each partition three
@@ -40,7 +44,7 @@ x-node: &node
   pull_policy: never
   entrypoint: ["actorkit"]
   # For your own application in deploy/app: ["node", "--config", "actorkit.toml"]
-  command: ["demo", "node"]
+  command: ["demo", "node", "--http-tokens", "/run/capacity/tokens"]
   environment: &environment
     # Partition 0, home. It stores the address of partition 1, where nodes use the same user and password.
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@db0:5432,db0-standby:5432/capacity
@@ -55,6 +59,7 @@ x-node: &node
   # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
   volumes:
     - locks:/var/lib/actorkit
+    - http-tokens:/run/capacity:ro
   # The longest that leaving takes, with a leave delay of 5 s.
   stop_grace_period: 60s
   healthcheck:
@@ -89,7 +94,7 @@ services:
       - ./standby.sh:/standby.sh:ro
     depends_on:
       db1: {condition: service_healthy}
-  # Creates the journal unless it exists, and writes its operator token for Prometheus.
+  # Creates the journal unless it exists, and likewise a token for clients. Writes the operator token for Prometheus.
   setup:
     image: capacity-service
     build:
@@ -102,10 +107,13 @@ services:
     entrypoint: ["sh", "-c"]
     command:
       - >-
+        [ -s /run/capacity/tokens ]
+        || python -c 'import secrets; print(secrets.token_hex(24))' > /run/capacity/tokens;
         if [ -f actorkit.toml ]; then export ACTORKIT_CONFIG=actorkit.toml; fi;
         actorkit journal create "$$ACTORKIT_JOURNAL" --partition postgresql://db1:5432,db1-standby:5432/capacity
         && actorkit journal token > /run/actorkit/token
     volumes:
+      - http-tokens:/run/capacity
       - token:/run/actorkit
     depends_on:
       db0-standby: {condition: service_healthy}
@@ -138,5 +146,6 @@ volumes:
   db0-standby:
   db1:
   db1-standby:
+  http-tokens:
   locks:
   token:

@@ -94,7 +94,8 @@ async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform
     for name in "ACTORKIT_HTTP", "ACTORKIT_OPERATIONS":
         assert environment[name].startswith(any_host)
         environment[name] = "127.0.0.1:0"
-    script = SERVICES["setup"]["command"][0].replace("$$", "$").replace("/run/actorkit", str(tmp_path))
+    script = SERVICES["setup"]["command"][0].replace("$$", "$")
+    script = re.sub("/run/(actorkit|capacity)", str(tmp_path), script)
     setup = [*SERVICES["setup"]["entrypoint"], script]
     await asyncio.to_thread(subprocess.run, setup, env=environment, check=True, capture_output=True, timeout=120)
 

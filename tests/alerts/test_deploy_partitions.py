@@ -106,11 +106,13 @@ def compose(tmp_path):
         compose.running = {name: compose.start_primary(name) for name in ("db0", "db1")}
         compose.running |= {name: compose.start_standby(name) for name in ("db0-standby", "db1-standby")}
         setup = compose.services["setup"]
-        script = setup["command"][0].replace("$$", "$").replace("/run/actorkit", str(tmp_path))
+        script = setup["command"][0].replace("$$", "$")
+        script = re.sub("/run/(actorkit|capacity)", str(tmp_path), script)
         environment = {**os.environ, **setup["environment"], "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
         for _ in range(2):  # Each `up` runs it.
             subprocess.run([*setup["entrypoint"], script], env=environment, check=True, timeout=120)
         assert (tmp_path / "token").read_text().strip()
+        assert (tmp_path / "tokens").read_text().strip()
         yield compose
 
 

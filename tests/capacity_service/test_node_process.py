@@ -154,7 +154,7 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
     [
         (["--http", "nonsense"], "--http"),
         (["--http", "127.0.0.1:99999"], "--http"),
-        (["--http", "192.0.2.1:8080"], "192.0.2.1:8080"),
+        (["--http", "192.0.2.1:8080", "--http-access", "proxy"], "192.0.2.1:8080"),
         (["--remoting", "x"], "--listen"),
         (["--operations", "192.0.2.1:9180"], "192.0.2.1:9180"),
         (["--remoting", "192.0.2.1:9080"], "192.0.2.1:9080"),

@@ -25,6 +25,7 @@ DEPLOY = PROJECT / "deploy"
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)$", DOCKERFILE, re.MULTILINE)[1])
 IMAGE_VARIABLES = dict(re.findall(r"^ENV (\w+)=(.*)$", DOCKERFILE, re.MULTILINE))
+TOKENS = "/run/capacity/tokens"
 
 
 @dataclass
@@ -67,9 +68,23 @@ PLATFORMS = {"compose.yaml": in_compose, "kubernetes.yaml": in_kubernetes}
 def test_all_files_name_the_same_commands():
     default = json.loads(re.search(r"^CMD (.*)$", DOCKERFILE, re.MULTILINE)[1])
     for container in (in_compose(), in_kubernetes()):
-        assert [*container.entry_point, *container.command] == [*ENTRYPOINT, *default]
+        assert [*container.entry_point, *container.command] == [*ENTRYPOINT, *default, "--http-tokens", TOKENS]
     for file in ("kubernetes.yaml", "partitions/compose.yaml"):
         assert own_command(file) == own_command("compose.yaml")
+
+
+def test_the_nodes_have_the_tokens_file_that_the_instructions_create():
+    folder, _, name = TOKENS.rpartition("/")
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    assert f"http-tokens:{folder}" in services["setup"]["volumes"]
+    assert f"http-tokens:{folder}:ro" in services["n1"]["volumes"]
+
+    text = (DEPLOY / "kubernetes.yaml").read_text()
+    [deployment] = [each for each in yaml.safe_load_all(text) if each["kind"] == "Deployment"]
+    pod = deployment["spec"]["template"]["spec"]
+    [mount] = [each for each in pod["containers"][0]["volumeMounts"] if each["mountPath"] == folder]
+    [volume] = [each for each in pod["volumes"] if each["name"] == mount["name"]]
+    assert f"create secret generic {volume['secret']['secretName']} --from-file={name}=" in text
 
 
 def test_the_image_takes_the_arguments_of_existing_manifests():
@@ -122,7 +137,8 @@ def status_of(url):
 def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_path):
     container = PLATFORMS[file]()
     app = shutil.copytree(DEPLOY / "app", tmp_path / "app")
-    command = container.command
+    (tmp_path / "tokens").write_text("s3cret\n")
+    command = [word.replace(TOKENS, str(tmp_path / "tokens")) for word in container.command]
     if application == "own":
         write_shop(app)
         (app / "actorkit.toml").write_text('modules = ["shop.domain"]\nshards = 8\n')
@@ -156,6 +172,8 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
         for probe in container.probes:
             subprocess.run([here(word) for word in probe], env=env, check=True, timeout=60)
         assert status_of(here("http://127.0.0.1:9180/metrics")) == 401
+        if application == "demo":
+            assert status_of(here("http://127.0.0.1:8080/rpc/pools/p")) == 401
         node.terminate()
         assert node.wait(60) == 0
     finally:
@@ -170,10 +188,15 @@ def test_the_setup_of_compose_creates_the_journal_that_the_nodes_expect(postgres
     if text is not None:
         (tmp_path / "actorkit.toml").write_text(text)
     setup = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["setup"]
-    script = setup["command"][0].replace("$$", "$").replace("/run/actorkit/", "")
+    script = setup["command"][0].replace("$$", "$").replace("/run/actorkit/", "").replace("/run/capacity/", "")
     variables = environment()
     variables["ACTORKIT_JOURNAL"] = f"{postgres.url}&password=own&schema={postgres.new_schema()}"
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
     done = subprocess.run([*setup["entrypoint"], script], cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert f"has {shards} shards" in done.stdout, done.stderr
     assert (tmp_path / "token").read_text()
+    tokens = (tmp_path / "tokens").read_text()
+    assert re.fullmatch(r"[0-9a-f]{48}\n", tokens)
+    if text is None:  # Each `up` runs the setup, and clients keep their token.
+        subprocess.run([*setup["entrypoint"], script], cwd=tmp_path, env=variables, check=True)
+        assert (tmp_path / "tokens").read_text() == tokens

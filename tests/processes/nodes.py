@@ -56,6 +56,7 @@ class NodeProcess:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
         # As on a machine of its own: on PostgreSQL, the other nodes must wait for the lease of a killed node.
         environment["ACTORKIT_LOCK_DIRECTORY"] = str(self.log.with_suffix(".locks"))
+        environment["ACTORKIT_HTTP_ACCESS"] = "proxy"  # In a network namespace, its address is not loopback.
         source = self.release or PROJECT
         with self.log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(

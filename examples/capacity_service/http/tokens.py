@@ -29,6 +29,7 @@ __all__ = [
 ]
 
 TOKEN_PATTERN: Final = r"^[A-Za-z0-9+/]{1,1022}={0,2}\Z"  # noqa: S105 - not a secret
+_ROLES: Final = ("read", "sell")
 _CHECKSUM_BYTES: Final = 4
 _TOKEN_MAX_CHARS: Final = 1020
 """The longest Base64 text that always matches the pattern."""
@@ -108,7 +109,9 @@ class BearerTokens:
         for number, line in enumerate(lines, 1):
             token, *rest = line.split()
             role = " ".join(rest)
-            if _is_bearer(token) is None or role not in ("", "read", "sell"):
+            if token.lower() in _ROLES:
+                raise ValueError(f"token {number} is missing: write it before the role {token}")
+            if _is_bearer(token) is None or role not in ("", *_ROLES):
                 raise ValueError(
                     f"token {number} is invalid: use only letters, digits and ._~+/-, and then read, sell or no role"
                 )

@@ -12,6 +12,7 @@ import signal
 import socket
 import sys
 from collections.abc import Sequence
+from difflib import SequenceMatcher
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from actorkit.cli.node_options import (
     place_of,
     pop_member_options,
     report_checked,
+    unknown_variables,
 )
 from actorkit.cli.node_options import env_option as option
 from actorkit.errors import ActorkitError
@@ -46,6 +48,8 @@ _JOURNAL_HELP = (
     "journal form one cluster."
 )
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+_MISSPELLED_RATIO = 0.8
+"""An unknown variable that is this similar to a known one is refused. The variables of other commands differ more."""
 _LOG_LEVELS = click.Choice(("debug", "info", "warning", "error", "critical"), case_sensitive=False)
 _LOG_LEVEL_HELP = "The lowest level that is logged. Lines are JSON unless stderr is a terminal."
 
@@ -84,8 +88,15 @@ def _checked_name(name: str | None) -> str:
 @option(
     "--http-tokens",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="A file with one bearer token per line. Clients must send one of them. Without this option, no token is "
-    "needed.",
+    help="A file with one bearer token per line. Clients must send one of them. Without this option, the node "
+    "listens only on loopback.",
+)
+@option(
+    "--http-access",
+    type=click.Choice(("auto", "proxy")),
+    default="auto",
+    help="With proxy, the node may listen beyond loopback without --http-tokens. Choose it only if all requests come "
+    "through a proxy that authenticates them.",
 )
 @option(
     "--leave-delay-s",
@@ -152,7 +163,18 @@ def node(program: Program | None, /, log_level: str, check: bool, **options: Any
         raise click.ClickException(str(error)) from error
 
 
+def _check_variables() -> None:
+    """Refuse a misspelled variable: without ``ACTORKIT_HTTP_TOKENS``, for example, the node would ask for no token."""
+    for name, known in unknown_variables().items():
+        if known is None:
+            continue
+        matcher = SequenceMatcher(a=known.removeprefix("ACTORKIT_"), b=name.upper().removeprefix("ACTORKIT_"))
+        if matcher.ratio() >= _MISSPELLED_RATIO:
+            raise ConfigError(f"The environment variable {name} is unknown. Rename it to {known}, or unset it.")
+
+
 def _node_settings(options: dict[str, Any], program: Program) -> NodeSettings:
+    _check_variables()
     member = pop_member_options(options)
     member["console"] = options.pop("console")
     check_http()

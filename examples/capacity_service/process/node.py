@@ -18,6 +18,7 @@ from actorkit import ActorSystem
 from actorkit.cli.node_options import shown
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
+from actorkit.operations import is_local
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.http.page import PROGRAM
 from examples.capacity_service.http.routes import Stage, application
@@ -27,7 +28,6 @@ from examples.capacity_service.process.settings import Address, NodeSettings
 __all__ = ["CannotStart", "Node", "run_until_signal"]
 
 _log = structlog.get_logger("capacity_service")
-_LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _IDLE_MAX_S = 75.0
 """How long a connection may be idle, or take to send a request's head: longer than balancers keep theirs."""
@@ -44,6 +44,7 @@ class Node:
 
     def __init__(self, settings: NodeSettings) -> None:
         """Raises ``CannotStart``."""
+        _check_access(settings)
         Pool.settings = PoolSettings(released_memory_s=settings.released_memory_s)
         self.settings = settings
         self.http_address = ""
@@ -110,6 +111,14 @@ class Node:
         await self.system.stop()
 
 
+def _check_access(settings: NodeSettings) -> None:
+    if settings.http_tokens is None and settings.http_access != "proxy" and not is_local(str(settings.http)):
+        raise CannotStart(
+            f"The HTTP address {settings.http} is not loopback, so anyone who reaches it could change every pool. "
+            "Give --http-tokens FILE, or --http-access proxy if only a proxy that authenticates can reach the node."
+        )
+
+
 def _system(settings: NodeSettings, labels: dict[str, str]) -> ActorSystem:
     defaults = settings.system
     persistence = msgspec.structs.replace(defaults.persistence, keys_max=settings.keys_max)
@@ -165,8 +174,6 @@ async def run_until_signal(settings: NodeSettings, announce: Callable[[Node], No
     except asyncio.CancelledError:
         return
     announce(node)
-    if settings.http_tokens is None and settings.http.host not in _LOOPBACK:
-        _log.warning("http.open_to_all", http=node.http_address, advice="set --http-tokens")
     await signalled.wait()
     _log.info("node.stopping", name=settings.name)
     await node.stop()

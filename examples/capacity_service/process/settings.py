@@ -43,6 +43,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     system: SystemSettings = SystemSettings()
     member: dict[str, Any] = {}
     """Further arguments of the ``ActorSystem``, such as its addresses and TLS."""
+    http_access: str = "auto"
+    """With ``proxy``, the node may listen beyond loopback without tokens."""
     leave_delay_s: float = 0.0
     """A leaving node reports for this long that it is not ready, before it hands over its shards."""
     program: str = "actorkit demo"
