@@ -70,7 +70,9 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         raise click.ClickException(printable(str(error).partition("\n")[0])) from error
 
 
-def _with_both(database: str, journal: str, work: Callable[[Any, Any, Store], Awaitable[None]]) -> None:
+def _with_both(
+    database: str, journal: str, work: Callable[[Any, Any, Store], Awaitable[None]], *, creates: bool = False
+) -> None:
     """Runs ``work`` as ``_with_database`` does, and with a journal that exists."""
 
     async def opened(engine: Any, kept: Any) -> None:
@@ -82,7 +84,7 @@ def _with_both(database: str, journal: str, work: Callable[[Any, Any, Store], Aw
         finally:
             await store.close()
 
-    _with_database(database, opened)
+    _with_database(database, opened, creates=creates)
 
 
 @click.group()
@@ -252,7 +254,7 @@ def _time_of(context: click.Context, parameter: click.Parameter, text: str | Non
     metavar="TIME",
     callback=_time_of,
     help="For an at-least-once consumer: deliver only the events from this time on again, as in 2026-03-01T02:00Z. "
-    "After a restore, give a time just before the backup began.",
+    "After a restore, give a time just before the backup began. This also replaces a position that was lost.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation before events are delivered again.")
 @_database
@@ -286,13 +288,23 @@ def rebuild(
         click.echo(f"{name} {found} is being rebuilt. Run `actorkit projection wait {name}` to follow the progress.")
 
     async def go_back(engine: Any, kept: Any, store: Store) -> None:
+        from actorkit.projection.database.migrations import migrate
+        from actorkit.projection.running.sink_start import has_lost_position
         from actorkit.projection.tools.sinks import deliver_since
 
         assert since is not None
-        state = await _state_of(engine, kept, name, version)
-        if not state.tables and not yes:
+        found = 1
+        is_sink = True
+        if not await has_lost_position(store, engine, name):
+            if not await kept.has_projections(engine):
+                raise click.ClickException(f"The database {engine.url!r} has no projections. Check --database.")
+            await migrate(engine)
+            state = await _state_of(engine, kept, name, version)
+            found = state.version
+            is_sink = not state.tables
+        if is_sink and not yes:
             click.confirm(f"{name} will deliver the events since {since} again. Continue?", abort=True, err=True)
-        ahead = await deliver_since(store, engine, name, state.version, round(since.timestamp() * 1e6))
+        ahead = await deliver_since(store, engine, name, found, round(since.timestamp() * 1e6))
         click.echo(f"{name} has {ahead:,} records to read. Run `actorkit projection wait {name}` to follow it.")
 
     if since is None:
@@ -300,7 +312,7 @@ def rebuild(
     elif journal is None:
         raise click.UsageError("--since needs the journal. Give --journal, or set ACTORKIT_JOURNAL.")
     else:
-        _with_both(database, journal, go_back)
+        _with_both(database, journal, go_back, creates=True)
 
 
 @projection.command()

@@ -27,10 +27,11 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.logs.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.outputs import Output, Rows, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
-from actorkit.projection.running.layout import prepare, warn_if_renamed
+from actorkit.projection.running.layout import prepare
 from actorkit.projection.running.ordered import OrderedProjector
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.running.sink import SinkProjector
+from actorkit.projection.running.sink_start import check_sink, register_sink
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.write_tokens import Scope, token_of
@@ -124,7 +125,8 @@ class Projections:
 
     async def __aenter__(self) -> Self:
         """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away, and
-        ``ConfigurationError`` if a name is taken or a table exists with other columns."""
+        ``ConfigurationError`` if a name is taken, a table exists with other columns, or a sink was renamed or has lost
+        its position."""
         if isinstance(asyncio.get_running_loop(), BareLoop):
             raise ConfigurationError(
                 "Projections need a real database, which a test on virtual time cannot reach. Use the fixture "
@@ -154,12 +156,18 @@ class Projections:
         return self
 
     async def _prepare(self) -> None:
+        sinks = [output for output in self._outputs.values() if output.telling is not None]
+        is_node = self._store is None
         for attempt in range(1, _STARTS + 1):
             try:
                 await migrate(self.engine)
+                # All are checked first, so that a refused start creates no position in a wrong database.
+                for sink in sinks:
+                    await check_sink(self._journal, self._progress[sink.name], sink, self._projectors, is_node=is_node)
                 for output in self._outputs.values():
-                    await warn_if_renamed(self._progress[output.name], output, self._projectors)
                     await prepare(self._journal, self._progress[output.name], output)
+                for sink in sinks:
+                    await register_sink(self._journal, self._progress[sink.name], sink)
                 return
             except (SQLAlchemyError, OSError):
                 # A lock may time out.

@@ -1,4 +1,4 @@
-"""A release adds or removes a sink's handler, and a sink starts without its position."""
+"""A release adds or removes a sink's handler, and a new sink skips the history."""
 
 import asyncio
 
@@ -215,16 +215,19 @@ async def skips_at_start(system, url, sink):
     return [each for each in logs if each["event"] == "projection.skips_history"]
 
 
-async def test_a_sink_without_its_position_says_once_how_many_records_it_skips(system, tmp_path):
-    class Everything(Puts, name="edited", everything=True):
+async def test_a_new_sink_says_once_how_many_records_it_skips(system, sinks_url):
+    class Everything(Puts, everything=True):
         pass
 
-    assert await skips_at_start(system, f"sqlite:///{tmp_path}/first.db", Puts([])) == []
+    class Later(Both):
+        pass
+
+    assert await skips_at_start(system, sinks_url, Puts([])) == []
     await write(system, 1)
-    assert await skips_at_start(system, f"sqlite:///{tmp_path}/first.db", Puts([])) == []
-    assert await skips_at_start(system, f"sqlite:///{tmp_path}/all.db", Everything([])) == []
-    (warning,) = await skips_at_start(system, f"sqlite:///{tmp_path}/second.db", Puts([]))
+    assert await skips_at_start(system, sinks_url, Puts([])) == []
+    assert await skips_at_start(system, sinks_url, Everything([])) == []
+    (warning,) = await skips_at_start(system, sinks_url, Later([]))
     assert warning["records"] == 2
-    assert warning["projection"] == "edited"
-    assert "second.db" in warning["database"]
-    assert await skips_at_start(system, f"sqlite:///{tmp_path}/second.db", Puts([])) == []
+    assert warning["projection"] == "later"
+    assert "sinks.db" in warning["database"]
+    assert await skips_at_start(system, sinks_url, Later([])) == []

@@ -462,3 +462,7 @@ class Receipts(AtLeastOnce, everything=True):
     @on(Deposited)
     async def deposited(self, event: Deposited, cause: Cause) -> None:
         self.outside.receipts.append((cause.entity, event.note))
+
+
+class RenamedReceipts(Receipts, everything=True):
+    pass

@@ -84,6 +84,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.deposit_over_http("ann"), op.restore(), op.read_own_writes("bob", "bob"), op.deposit_over_http("bob"),
         op.follow_over_http("bob"),
     ],
+    "a renamed or lost sink skips no receipt": [
+        op.misdeploy_sink("renamed"), op.toggle_second_node(), op.release("at once"), op.misdeploy_sink("lost"),
+        op.crash_during(op.deposit("bob", 10), 1, "after"), op.copy_journal(), op.misdeploy_sink("renamed"),
+    ],
     "retention does not hide a restore from a table": [
         op.deposit("ann", 10), op.back_up(), op.deposit("ann", 300), op.toggle_projections(), op.restore(),
         *(op.print_flyer(f"flyer-{number}", "") for number in range(6)),

@@ -61,6 +61,7 @@ class PartitionedStore(ComposedStore):
             members=home.members,
             fences=home.fences,
             token_salt=home.token_salt,
+            sink_names=home.sink_names,
             server_clock=home.server_clock,
             schemas=PartitionedSchemas(partitions),
             removals=PartitionedRemovals(partitions),

@@ -38,6 +38,7 @@ from actorkit.journal.postgres.run_attributes import PostgresRunAttributes
 from actorkit.journal.postgres.runs import PostgresRuns
 from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.postgres.setup import Setup
+from actorkit.journal.postgres.sink_names import PostgresSinkNames
 from actorkit.journal.postgres.snapshots import PostgresSnapshots
 from actorkit.journal.postgres.standby import PostgresStandby
 from actorkit.journal.postgres.token_salt import PostgresTokenSalt
@@ -135,6 +136,7 @@ class SingleStore(ComposedStore):
             members=self._members,
             fences=self._members,
             token_salt=PostgresTokenSalt(general),
+            sink_names=PostgresSinkNames(general),
             server_clock=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),

@@ -38,6 +38,7 @@ from actorkit.journal.sqlite.rows import SqliteRows
 from actorkit.journal.sqlite.run_attributes import SqliteRunAttributes
 from actorkit.journal.sqlite.runs import SqliteRuns
 from actorkit.journal.sqlite.schemas import SqliteSchemas
+from actorkit.journal.sqlite.sink_names import SqliteSinkNames
 from actorkit.journal.sqlite.snapshots import SqliteSnapshots
 from actorkit.journal.sqlite.tails import SqliteTails
 from actorkit.journal.sqlite.token_salt import SqliteTokenSalt
@@ -115,6 +116,7 @@ class SqliteJournal(ComposedStore):
             leases=SqliteLeases(database),
             members=members,
             token_salt=SqliteTokenSalt(self._database),
+            sink_names=SqliteSinkNames(self._database),
             fences=members,
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),

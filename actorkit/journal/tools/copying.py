@@ -99,6 +99,10 @@ async def copy_journal(
     await maintenance_of(target).add_rows("head", [(shard.shard, shard.head) for shard in shards])
     await maintenance_of(target).add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
     await logs.forget()
+    sinks = parts_of(source).sink_names
+    copied_sinks = parts_of(target).sink_names
+    if sinks is not None and copied_sinks is not None:
+        await copied_sinks.add_sink_names(await sinks.read_sink_names())
     meta = {
         b"identity": identity_of(source),
         b"generation": source.generation + 1,

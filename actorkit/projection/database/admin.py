@@ -8,7 +8,17 @@ import sqlalchemy as sa
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection.database import postgres_names
-from actorkit.projection.database.kept import CODE, CURSOR, LETTER, LISTS_SKIPPED, SKIPPED, STATE, WAITING
+from actorkit.projection.database.kept import (
+    CODE,
+    CURSOR,
+    DROPPED_SINK,
+    LETTER,
+    LISTS_SKIPPED,
+    SKIPPED,
+    STATE,
+    WAITING,
+    upsert,
+)
 from actorkit.projection.database.names import folded, quoted, versioned_name
 from actorkit.projection.database.views import drop_views, owners, show
 
@@ -81,6 +91,9 @@ def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str
         postgres_names.drop(db, name, version)
     for each in (CURSOR, LETTER, STATE):
         db.execute(sa.delete(each).where(*rows_of(each, state)))
+    if not state.tables:
+        DROPPED_SINK.create(db, checkfirst=True)
+        db.execute(upsert(db.dialect.name, DROPPED_SINK), {"name": name})
     return sorted(set(tables.values()) - {""})
 
 

@@ -53,6 +53,8 @@ CODE: Final = "!code:"
 """Among the ``events`` of a version, followed by ``kind:event:hash`` for a handler that has run it."""
 HANDLES: Final = "!handles:"
 """Among the ``events`` of a sink, followed by an event that it handles. Only release 0.9.0 writes this."""
+SINK_CODE: Final = "!sink-code:"
+"""Among the ``events`` of a sink, followed by a hash of the class that has started last, without its name."""
 SHOWN_BY_NODE: Final = "!shown-by-node"
 """Among the ``events`` of a version that a node has last switched the views to, rather than a separate process."""
 CURSOR: Final = sa.Table(
@@ -87,6 +89,8 @@ LETTER: Final = sa.Table(
 """Events that a projection could not take: ``parked``, with all later ones of their entity waiting behind; ``retry``,
 to be tried again at once; ``drop``, to be left out; ``dropped``; and ``dropped before``, which a rebuild has tried
 anew. ``time`` is that of the last attempt. An id means one event, for ever: who says something about it means that."""
+DROPPED_SINK: Final = sa.Table("actorkit_dropped_sink", sa.MetaData(), sa.Column("name", sa.Text, primary_key=True))
+"""The sinks whose position was dropped on purpose, so that they may start afresh. The first drop creates this table."""
 WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
 HAS_NOT_FAILED: Final = LETTER.c.error.startswith("_Behind(", autoescape=True).label("has_not_failed")

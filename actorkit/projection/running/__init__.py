@@ -3,6 +3,7 @@
 - ``layout``: creates the tables at the start. ``handler_code``: notices changed handlers.
 - ``projector``, ``ordered``: apply each event once, shard by shard or in causal order.
 - ``sink``, ``calls``: deliver each event to another system, and hand a shard over without repeating one.
+- ``sink_start``: refuses a sink that was renamed, or has lost its position.
 - ``health``: decides whether a projection may continue. ``rollbacks``: shows an earlier version again.
 - ``letters``, ``token_letters``: dead letters. ``deletions``: removes what is left of deleted entities.
 - ``gauges``, ``spans``: metrics and tracing.

@@ -19,13 +19,11 @@ from actorkit.projection.database import postgres_names
 from actorkit.projection.database.admin import locked, rebuild
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.kept import (
-    CODE,
     CURSOR,
     LISTS_SKIPPED,
     STATE,
     Followed,
     exclusive,
-    listed_events,
     parent_key,
     with_database_id,
 )
@@ -92,28 +90,6 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
         names = await db.run_sync(postgres_names.renamed, tables, output.name, output.version)
     if names:
         postgres_names.translate(progress.engine.sync_engine, tables, output.name, names)
-
-
-async def warn_if_renamed(progress: Progress, output: Output, running: Collection[str]) -> None:
-    """Warns if a sink is about to be created beside one that has some of its events, and is not ``running`` here."""
-    if output.telling is None:
-        return
-    async with progress.engine.connect() as db:
-        rows = (await db.execute(sa.select(STATE))).all()
-    if any(row.name == output.name for row in rows):
-        return
-    for row in rows:
-        is_sink = not row.tables and not any(each.startswith(CODE) for each in row.events)
-        if is_sink and row.name not in running and output.events & listed_events(row.events):
-            harm = f"never delivers the pending events and dead letters of {row.name}"
-            if output.telling.everything:
-                harm = "delivers the whole history"
-            why = (
-                f"it is a new sink, and {harm}. If it is {row.name} under another name, declare it with "
-                f'name="{row.name}". If {row.name} is not needed any more, run '
-                f"`actorkit projection drop {row.name} --version 1 --force`"
-            )
-            _log.warning("projection.maybe_renamed", projection=output.name, former=row.name, why=why)
 
 
 async def _create_missing(store: Store, progress: Progress, output: Output) -> None:

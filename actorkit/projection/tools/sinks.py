@@ -23,6 +23,7 @@ from actorkit.projection.database.kept import (
     WAITING,
     Followed,
     exclusive,
+    upsert,
     with_database_id,
 )
 from actorkit.projection.database.migrations import migrate
@@ -39,12 +40,16 @@ async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: i
     heads = await heads_of(store)
     goals = {shard: await _last_before(store, shard, head, time_us) for shard, head in heads.items()}
     async with exclusive(engine) as db:
+        # A sink that has lost its position gets a row that follows no journal yet.
+        lost = {"tables": [], "events": with_database_id(set()), "journal": "", "state": "filling", "shown": True}
+        insert = upsert(db.dialect.name, STATE, only_new=True).values(name=name, version=version, **lost)
+        is_lost = await db.scalar(insert.returning(STATE.c.name)) is not None
         state = await db.run_sync(locked, name, version)
         if state.tables:
             raise ConfigurationError(f"{name} has tables, which must be rebuilt from the start. Omit --since.")
         followed = Followed.parse(state.journal)
         problem = journal_problem(state, {}, store, heads)
-        if problem is not None and problem.reason == "other_journal":
+        if is_lost or (problem is not None and problem.reason == "other_journal"):
             # Positions in another journal say nothing about this one.
             await db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state)))
             positions = goals

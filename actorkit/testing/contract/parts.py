@@ -79,6 +79,16 @@ class PartsSpec(StoreSpec):
         await members.leave(OWNER)
         assert await members.list_members() == joined[1:]
 
+    async def test_the_names_of_sinks_add_up(self, store: Store) -> None:
+        part = parts_of(store).sink_names
+        if part is None:
+            pytest.skip("The store does not list sinks.")
+        assert await part.read_sink_names() == set()
+        await part.add_sink_names(["mails a/B", "Mails %20"])
+        await part.add_sink_names(["mails a/B", "audit a/B"])
+        await part.add_sink_names([])
+        assert await part.read_sink_names() == {"mails a/B", "Mails %20", "audit a/B"}
+
     async def test_fences_rise_whatever_the_clock_says(self, store: Store) -> None:
         if (fences := parts_of(store).fences) is not None:
             first = await fences.next_fence(10**15)
