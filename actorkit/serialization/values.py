@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from datetime import date, datetime, time, timedelta
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import cache, partial
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from operator import attrgetter
 from types import FunctionType
 from typing import Any, Final, cast
@@ -62,6 +62,7 @@ _SHORT_MAX: Final = 4
 """The elements of a longer collection are compared in bulk."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+_zone_of: Final = attrgetter("tzinfo")
 
 
 # ---------------------------------------------------------------------------------------------------------- round trips
@@ -150,6 +151,13 @@ def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name:
                 return why
         return None
     # Equal decimals can differ in their trailing zeros, which matter in a price.
+    if cls is Decimal and [*map(str, original)] == [*map(str, decoded)]:
+        return None
+    if cls in DATETIME and original == decoded:
+        # The same instant with the same fixed UTC offset has the same local time.
+        offsets = [*map(_zone_of, original)]
+        if {*map(type, offsets)} == {timezone} and offsets == [*map(_zone_of, decoded)]:
+            return None
     seen: Any = _local_time if issubclass(cls, datetime | time) else str if issubclass(cls, Decimal) else _identity
     for one, other in zip(original, decoded, strict=True):
         # NaN does not equal itself, and is not altered.
@@ -289,8 +297,8 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     # Loops and ``map`` take one stack frame for each level of a nested value; generators would take several.
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
-        keys = [*map(_encode, map(canonical, mapping, repeat(defaults)))]
-        return dict(sorted(zip(keys, [*map(canonical, mapping.values(), repeat(defaults))], strict=True)))
+        keys = [*map(_encode, _canonical_all([*mapping], defaults))]
+        return dict(sorted(zip(keys, _canonical_all([*mapping.values()], defaults), strict=True)))
     if isinstance(value, set | frozenset):
         return sorted([*map(_encode, map(canonical, cast("set[Any]", value), repeat(defaults)))])
     if isinstance(value, datetime | time):
@@ -309,8 +317,54 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
         tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
         return {**({} if tag is None else {"": tag}), **explicit}
     if isinstance(value, list | tuple):
-        return [canonical(each, defaults) for each in cast("list[Any]", value)]
+        return _canonical_all(cast("list[Any]", value), defaults)
     return value
+
+
+def _canonical_all(values: Sequence[Any], defaults: Mapping[int, Any] | None) -> list[Any]:
+    """Return ``canonical`` of each value. Values of one class are converted in bulk, and records field by field."""
+    classes: set[Any] = {*map(type, values)}
+    if classes <= OWN_CANONICAL:
+        return [*values]
+    if len(values) <= _SHORT_MAX:
+        return [*map(canonical, values, repeat(defaults))]
+    if len(classes) > 1:
+        converted: dict[Any, Iterator[Any]] = {}
+        for cls, some in _by_class(values):
+            converted[cls] = iter(_canonical_all(some, defaults))
+        return [next(converted[type(each)]) for each in values]
+    cls = classes.pop()
+    if cls is Decimal:
+        return [*map(_canonical_decimal, values)]
+    if cls in DATETIME:
+        return cast("list[Any]", msgspec.to_builtins([*values]))
+    if cls is list or cls is tuple:
+        elements = iter(_canonical_all([*chain.from_iterable(values)], defaults))
+        return [[*islice(elements, len(each))] for each in values]
+    if not issubclass(cls, enum.Enum | dict | set | frozenset) and not is_model(cls) and fields_of(cls):
+        return _canonical_records(cls, values, defaults)
+    return [*map(canonical, values, repeat(defaults))]
+
+
+def _canonical_records(cls: Any, records: Sequence[Any], defaults: Mapping[int, Any] | None) -> list[dict[str, Any]]:
+    """Return ``canonical`` of each record of one class."""
+    tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
+    results: list[dict[str, Any]] = [{} if tag is None else {"": tag} for _ in records]
+    factories = dict(factories_of(cls))
+    for name, default in sorted(fields_of(cls)):
+        column = _canonical_all([*map(attrgetter(name), records)], defaults)
+        omitted: Iterable[Any]
+        if defaults and id(default) in defaults:
+            omitted = repeat(defaults[id(default)])
+        elif name in factories:
+            omitted = _canonical_all([default() for _ in records], None)
+        else:
+            omitted = repeat(canonical(default()))
+        is_kept = defaults is EXACT and name in _varying_defaults(cls)
+        for result, each, default_value in zip(results, column, omitted, strict=False):
+            if each is not msgspec.UNSET and (is_kept or each != default_value):
+                result[name] = each
+    return results
 
 
 def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any, Any]:
@@ -354,11 +408,11 @@ def _may_vary(generated: Any) -> bool:
 def _canonical_decimal(value: Decimal) -> Any:
     if not value.is_finite():
         return str(value)
-    sign, digits, exponent = value.as_tuple()
-    assert isinstance(exponent, int)
-    shown = "".join(map(str, digits)).lstrip("0")
-    significant = shown.rstrip("0")
-    return [sign, significant, exponent + len(shown) - len(significant)] if significant else 0
+    if not value:
+        return 0
+    # This format never rounds, and gives -1.50E+2 for -150. It takes half the time of ``as_tuple``.
+    digits = f"{value:E}".partition("E")[0].replace(".", "").strip("-0")
+    return [int(value.is_signed()), digits, value.adjusted() + 1 - len(digits)]
 
 
 def is_deeper_than(value: Any, levels: int) -> bool:

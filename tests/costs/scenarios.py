@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from decimal import Decimal
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, step, workflow
 from actorkit.journal.postgres.packing import PackedRecords
@@ -23,6 +27,24 @@ class Total(State):
     @applies(Added)
     def added(self, event: Added) -> None:
         self.units += event.units
+
+
+class Line(Struct):
+    article: str
+    units: int
+    price: Decimal
+    at: datetime
+    note: str = ""
+
+
+LINES = [Line(f"article-{n}", n, Decimal(f"{n}.50"), datetime(2030, 1, 1, n % 24, tzinfo=UTC)) for n in range(200)]
+
+
+class Importer(PersistentActor[Total, Added], name="budgeted-importer"):
+    @command
+    def take(self, lines: list[Line]) -> int:
+        self.emit(Added(len(lines)))
+        return self.state.units
 
 
 class Tally(PersistentActor[Total, Added], name="budgeted-tally"):
@@ -64,6 +86,11 @@ async def keyed_command(system: ActorSystem, number: int) -> None:
 
 async def keyed_commands_at_once(system: ActorSystem, number: int) -> None:
     await asyncio.gather(*(keyed_command(system, 100 * number + each) for each in range(100)))
+
+
+async def keyed_records(system: ActorSystem, number: int) -> None:
+    take = system.get(Importer, "one").take.options(idempotency_key=f"key-{number}")
+    assert await take(LINES) == len(LINES) * (number + 1)
 
 
 async def reservation(system: ActorSystem, number: int) -> None:
@@ -114,6 +141,7 @@ SCENARIOS = {
     "command": Scenario(plain_command),
     "keyed command": Scenario(keyed_command),
     "100 keyed commands at once, after 10,000 keys": Scenario(keyed_commands_at_once, warm_ups=100, counted=10),
+    "keyed command with 200 records": Scenario(keyed_records, warm_ups=2, counted=5, entities=(Importer,)),
     "reservation of the capacity service, with its view": Scenario(reservation, entities=(Pool,)),
     "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows, warm_ups=1, counted=10),
     "command that sends a message, with its delivery": Scenario(message),
