@@ -29,7 +29,7 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
 from bench.views.network import DEFAULT_SHARDS, Network, Node, nodes_of
 from bench.views.shown import pools_of
-from examples.capacity_service.answers import PoolView
+from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 from tests.costs.counting import counted_calls
@@ -146,9 +146,9 @@ async def _write(nodes: list[Node], ids: list[str], rate: int, versions: Counter
         writes = []
         for id in ids[first : first + each_step]:
             versions[id] += 1
-            value = PoolView(id, _CAPACITY, _CAPACITY - versions[id], versions[id], "r1", _STARTS_AT, _ENDS_AT, {})
+            value = PoolEntry(id, _CAPACITY, _CAPACITY - versions[id], versions[id], "r1", _STARTS_AT, _ENDS_AT, {})
             data = msgspec.msgpack.encode(value)
-            shown = published.Shown(msgspec.msgpack.decode(data, type=PoolView), data)
+            shown = published.Shown(msgspec.msgpack.decode(data, type=PoolEntry), data)
             writes.append((shard_of(f"pool/{id}", DEFAULT_SHARDS), id, versions[id], shown))
         began_s += time.process_time() - computing_s
         for shard, id, version, shown in writes:

@@ -18,6 +18,7 @@ __all__ = [
     "Confirmation",
     "PoolAnswer",
     "PoolDescription",
+    "PoolEntry",
     "PoolView",
     "ReleaseAllAnswer",
     "ReleaseAnswer",
@@ -26,6 +27,8 @@ __all__ = [
     "ReservationState",
     "ReserveAllAnswer",
     "ReserveAnswer",
+    "SlotAnswer",
+    "SlotView",
     "Status",
     "age_ms",
     "time_text",
@@ -49,10 +52,25 @@ def time_text(time: datetime | None) -> str | UnsetType:
     return time.isoformat().replace("+00:00", "Z")
 
 
+class SlotAnswer(Struct, frozen=True, gc=False):
+    """A slot of a pool. `reserved` may exceed `capacity`, because a slot can shrink."""
+
+    capacity: Count
+    reserved: Count
+    remaining: Count
+
+
+class SlotView(Struct, frozen=True, gc=False):
+    """A slot that an availability query has asked for."""
+
+    capacity: Count
+    remaining: Count
+
+
 class PoolAnswer(Struct, frozen=True, gc=False):
     """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink.
 
-    Only a closed pool has `closed`.
+    Only a closed pool has `closed`. `slots` has the slots that the request has named, and that are on sale.
     """
 
     pool_id: PoolId
@@ -61,12 +79,14 @@ class PoolAnswer(Struct, frozen=True, gc=False):
     remaining: Count
     version: Version
     closed: bool | UnsetType = UNSET
+    slots: dict[str, SlotAnswer] | UnsetType = UNSET
 
 
 class PoolDescription(Struct, frozen=True):
     """A pool with its attributes. Missing attributes are null. Without labels, `labels` is an empty object.
 
     Only a closed pool has `closed`, and only a pool with a closing time has `closes_at`.
+    In a pool with `slots`, `capacity`, `reserved` and `remaining` are their sums.
     """
 
     pool_id: PoolId
@@ -80,10 +100,11 @@ class PoolDescription(Struct, frozen=True):
     labels: dict[str, str]
     closed: bool | UnsetType = UNSET
     closes_at: datetime | UnsetType = UNSET
+    slots: dict[str, SlotAnswer] | UnsetType = UNSET
 
 
 class PoolView(Struct, frozen=True, gc=False):
-    """A pool's entry in the read model, as availability queries return it."""
+    """A pool as availability queries return it. `slots` has the slots that the query has asked for."""
 
     pool_id: PoolId
     capacity: Count
@@ -93,10 +114,32 @@ class PoolView(Struct, frozen=True, gc=False):
     starts_at: datetime | None
     ends_at: datetime | None
     labels: dict[str, str]
+    slots: dict[str, SlotView] | UnsetType = UNSET
+
+
+class PoolEntry(Struct, frozen=True, gc=False):
+    """A pool's entry in the read model. Only a pool with slots has ``packed_slots``."""
+
+    pool_id: str
+    capacity: int
+    remaining: int
+    version: int
+    region: str | None
+    starts_at: datetime | None
+    ends_at: datetime | None
+    labels: dict[str, str]
+    packed_slots: bytes | UnsetType = UNSET
+
+    def answer(self, slots: dict[str, SlotView] | UnsetType = UNSET) -> PoolView:
+        numbers = self.capacity, self.remaining, self.version
+        return PoolView(self.pool_id, *numbers, self.region, self.starts_at, self.ends_at, self.labels, slots)
 
 
 class ReserveAnswer(Struct, frozen=True, gc=False):
-    """A granted or changed reservation. Only a hold has `expires_at`. A retry gets the same response."""
+    """A granted or changed reservation. Only a hold has `expires_at`. A retry gets the same response.
+
+    With `slots`, `remaining` is the least that remains in one of them.
+    """
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -105,6 +148,7 @@ class ReserveAnswer(Struct, frozen=True, gc=False):
     version: Version
     expires_at: str | UnsetType = UNSET
     """RFC 3339. A field of the type ``datetime`` would make every reply slower to check, even where it is unset."""
+    slots: tuple[str, ...] | UnsetType = UNSET
 
 
 class ReleaseAnswer(Struct, frozen=True, gc=False):
@@ -149,6 +193,7 @@ class ReservationAnswer(Struct, frozen=True, gc=False):
     expires_at: datetime | UnsetType = UNSET
     moved_to: ReservationId | UnsetType = UNSET
     confirmed: bool | UnsetType = UNSET
+    slots: tuple[str, ...] | UnsetType = UNSET
 
 
 class ReservationPage(Struct, frozen=True):
@@ -173,6 +218,7 @@ class ReservationState(Struct, frozen=True, gc=False):
     expires_at: datetime | None = None
     moved_to: str | None = None
     confirmed: bool = False
+    slots: tuple[str, ...] | UnsetType = UNSET
 
     def answer(self) -> ReservationAnswer:
         status = self.status
@@ -187,6 +233,7 @@ class ReservationState(Struct, frozen=True, gc=False):
             self.expires_at or UNSET,
             self.moved_to or UNSET,
             self.confirmed or UNSET,
+            self.slots,
         )
 
 
@@ -199,10 +246,12 @@ class Confirmation(Struct, frozen=True, gc=False):
     held: Count
     version: Version
     confirmed: bool = False
+    slots: tuple[str, ...] | UnsetType = UNSET
 
     def answer(self) -> ReservationAnswer:
+        confirmed = self.confirmed or UNSET
         return ReservationAnswer(
-            self.reservation_id, self.pool_id, self.quantity, self.held, "held", confirmed=self.confirmed or UNSET
+            self.reservation_id, self.pool_id, self.quantity, self.held, "held", confirmed=confirmed, slots=self.slots
         )
 
 

@@ -1,4 +1,4 @@
-"""Changes a reservation: one command for another quantity or expiry, and a transaction for another pool.
+"""Changes a reservation: one command for another quantity, expiry or slots, and a transaction for another pool.
 
 The target pool needs the reservation's terms, but a call in a transaction cannot use the reply of another. So a move
 takes two attempts. The source pool rejects the first with a ``Plan``: the terms and the new id. The second attempt
@@ -23,7 +23,7 @@ import actorkit
 from actorkit import ActorSystem, IdempotencyKeyReused, Rejected
 from actorkit.errors import Unavailable
 from examples.capacity_service.answers import ReserveAnswer
-from examples.capacity_service.domain import PlanNeeded
+from examples.capacity_service.domain import PlanNeeded, Slots
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.former_moves import repeat_move
 
@@ -45,14 +45,15 @@ async def change_reservation(
     quantity: int | None = None,
     to_pool_id: str | None = None,
     hold_s: int | None = None,
+    slots: Slots = (),
     key: str | None = None,
     deadline_s: float = 5.0,
 ) -> Changed:
-    """Give a reservation another quantity, pool or expiry. After a rejection, nothing has changed."""
+    """Give a reservation another quantity, pool, expiry or slots. After a rejection, nothing has changed."""
     source = system.get(Pool, pool_id)
     key = _scoped_key(pool_id, key)
     if to_pool_id is None or to_pool_id == pool_id:
-        answer = await source.resize.options(idempotency_key=key, deadline_s=deadline_s)(part, quantity, hold_s)
+        answer = await source.resize.options(idempotency_key=key, deadline_s=deadline_s)(part, quantity, hold_s, slots)
         return Changed(answer, {pool_id: answer.version})
 
     target = system.get(Pool, to_pool_id)
@@ -65,7 +66,7 @@ async def change_reservation(
                 _, released, answer = await system.atomically(
                     target.check_exists(),  # This comes first, so that a mistyped pool does not use up the key.
                     source.depart(part, quantity, to_pool_id, hold_s),
-                    target.arrive(),
+                    target.arrive(slots),
                     idempotency_key=key,
                     deadline_s=attempt_s,
                 )
@@ -73,7 +74,7 @@ async def change_reservation(
             plan = rejection.details["plan"]
             continue
         except IdempotencyKeyReused:
-            if key is None or hold_s is not None:
+            if key is None or hold_s is not None or slots:
                 raise
             # Release 0.5.0 may have stored this move under the key, with other calls.
             released, answer = await repeat_move(system, source, target, part, quantity, key=key, left_s=left_s)

@@ -3,6 +3,9 @@
 A decision is a pure function of the state and its arguments. It returns one event, returns ``None`` if nothing changes,
 or raises a rejection. So each change raises the pool's version by exactly one.
 
+A pool has either one capacity or *slots*, such as the nights of a hotel, each with a capacity of its own. A reservation
+takes its quantity in each of its slots. In a pool without slots, its slots are the empty tuple.
+
 A released or expired reservation is remembered for a while, so that a late retry is recognized. The state may depend
 only on events, so they carry the time before which such reservations are forgotten. The successor of a moved
 reservation is remembered beyond that time, because the booking goes on.
@@ -10,8 +13,9 @@ reservation is remembered beyond that time, because the booking goes on.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import asdict, replace
@@ -20,12 +24,15 @@ from actorkit import Event, State, added, applies
 from actorkit.errors import Rejected
 from examples.capacity_service.answers import Status
 from examples.capacity_service.ids import ID_WORDS, full_id, is_id
+from examples.capacity_service.packed_slots import pack_capacities
 
 __all__ = [
     "CAPACITY_MAX",
     "HOLD_MAX_S",
     "LABELS_MAX",
     "QUANTITY_MAX",
+    "SLOTS_MAX",
+    "SLOTS_TAKEN_MAX",
     "TEXT_MAX_CHARS",
     "Confirmed",
     "Expired",
@@ -40,6 +47,7 @@ __all__ = [
     "PoolChanged",
     "PoolClosed",
     "PoolCreated",
+    "PoolCreatedWithSlots",
     "PoolEvent",
     "PoolIsClosed",
     "PoolNotFound",
@@ -54,6 +62,8 @@ __all__ = [
     "ReservationReleased",
     "Reserved",
     "Resized",
+    "SlotNotFound",
+    "Slots",
     "Terms",
     "VersionConflict",
     "adjust",
@@ -76,19 +86,23 @@ CAPACITY_MAX: Final = 1_000_000_000
 QUANTITY_MAX: Final = 1_000_000
 HOLD_MAX_S: Final = 30 * 86_400
 LABELS_MAX: Final = 32
+SLOTS_MAX: Final = 1_000
+SLOTS_TAKEN_MAX: Final = 366
 TEXT_MAX_CHARS: Final = 256
 
 _FORGOTTEN_PER_EVENT: Final = 100
 """Spreads the work of forgetting over several events when many releases have expired."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_SLOT: Final = timedelta(milliseconds=250)
-"""A pool indexes its unconfirmed holds by the *slot* of this length in which they end."""
+_TICK: Final = timedelta(milliseconds=250)
+"""A pool indexes its unconfirmed holds by the *tick* of this length in which they end."""
 _OVERDUE_MAX: Final = 10
 """One command frees at most this many further holds, so that a pool serves its customers during a mass expiry."""
-_SLOTS_SEARCHED_MAX: Final = 100
+_TICKS_SEARCHED_MAX: Final = 100
 """Bounds the search for those holds after a long outage."""
 _MOVES_MAX: Final = 1_000_000
 """A pool remembers the successors of this many reservations."""
+
+Slots = tuple[str, ...]
 
 
 # -------------------------------------------------------------------------------------------------------- rejections
@@ -102,6 +116,10 @@ class ReservationNotFound(Rejected, code="reservation-not-found", remembered=Fal
     """There is no such reservation, or it was released long ago."""
 
 
+class SlotNotFound(Rejected, code="slot-not-found", remembered=False):
+    """The pool has no such slot on sale."""
+
+
 class InvalidChange(Rejected, code="invalid-request", remembered=False):
     """An argument is out of range, or would make the pool invalid."""
 
@@ -111,7 +129,7 @@ class InsufficientCapacity(Rejected, code="insufficient-capacity"):
 
 
 class ReservationConflict(Rejected, code="reservation-conflict"):
-    """The client's reservation id was used for another quantity, or only an unconfirmed hold allows the change."""
+    """The client's reservation id was used for another order, or only an unconfirmed hold allows the change."""
 
 
 class ReservationReleased(Rejected, code="reservation-released"):
@@ -165,6 +183,15 @@ class PoolChanged(Event, name="pool-changed", omit_defaults=True):
     ends_at: datetime | UnsetType | None = UNSET
     labels: dict[str, str] | UnsetType = UNSET
     closes_at: datetime | UnsetType | None = UNSET
+    slots: dict[str, int | None] | UnsetType = UNSET
+    """The slots with a new capacity. ``capacity`` and ``reserved`` are then the pool's new sums."""
+    reserved: int | UnsetType = UNSET
+
+
+class PoolCreatedWithSlots(PoolChanged, name="pool-created-with-slots"):
+    """The pool exists from now on. Code that knows no slots cannot read this event, and so cannot oversell them."""
+
+    closed: bool = False
 
 
 class PoolClosed(PoolChanged, name="pool-closed"):
@@ -183,6 +210,7 @@ class Reserved(Event, name="reserved"):
     forget_before_us: int = 0
     confirmed: bool | UnsetType = UNSET
     """Whether this is a confirmed hold that has moved here. ``UNSET`` counts as ``added``, and costs no call."""
+    slots: Slots | UnsetType = UNSET
 
 
 class Released(Event, name="released"):
@@ -194,6 +222,9 @@ class Released(Event, name="released"):
     forget_before_us: int = 0
     moved_to: str | None = added(default=None)
     """The full id of the successor, if the units went to another pool."""
+    slots: Slots | UnsetType = UNSET
+    units: int | UnsetType = UNSET
+    """The sum of the freed units in the slots that are on sale."""
 
 
 class Held(Event, name="held"):
@@ -203,6 +234,7 @@ class Held(Event, name="held"):
     quantity: int
     expires_at: datetime
     forget_before_us: int = 0
+    slots: Slots | UnsetType = UNSET
 
 
 class Confirmed(Event, name="confirmed"):
@@ -218,6 +250,9 @@ class Expired(Event, name="expired"):
     quantity: int
     at_us: int
     forget_before_us: int = 0
+    slots: Slots | UnsetType = UNSET
+    units: int | UnsetType = UNSET
+    """The sum of the freed units in the slots that are on sale."""
 
 
 class Resized(Event, name="resized"):
@@ -226,11 +261,18 @@ class Resized(Event, name="resized"):
     part: str
     difference: int
     expires_at: datetime | UnsetType = added(default=UNSET)
+    slots: Slots | UnsetType = UNSET
+    """All slots of the reservation from now on."""
+    differences: dict[str, int] | UnsetType = UNSET
+    """The additional units in each slot that has changed."""
+    units: int | UnsetType = UNSET
+    """The sum of the differences in the slots that are on sale."""
 
 
-PoolEvent = (
-    PoolCreated | PoolChanged | PoolClosed | PoolOpened | Reserved | Released | Held | Confirmed | Expired | Resized
+PoolEvent = (PoolCreated | PoolCreatedWithSlots | PoolChanged | PoolClosed | PoolOpened) | (
+    Reserved | Released | Held | Confirmed | Expired | Resized
 )
+Freed = TypeVar("Freed", Released, Expired)
 
 
 # ------------------------------------------------------------------------------------------------------------- state
@@ -242,7 +284,7 @@ class Hold(Struct, array_like=True, gc=False):
     expires_at: datetime
     outcome: Literal["", "confirmed", "expired"] = ""
     place: int = 0
-    """The index of an unconfirmed hold in its list of ``PoolState.slots``."""
+    """The index of an unconfirmed hold in its list of ``PoolState.ending``."""
 
 
 class Reservation(Struct, array_like=True, gc=False):
@@ -254,6 +296,9 @@ class Reservation(Struct, array_like=True, gc=False):
     version: int
     hold: Hold | None = None
     resized_to: int | None = None
+    slots: Slots = ()
+    first_slots: Slots = ()
+    """The slots of the first answer, if the reservation has got others since."""
 
     @property
     def expires_at(self) -> datetime | None:
@@ -295,11 +340,20 @@ class PoolState(State):
     closed: bool = False
     moved: dict[str, str] = field(default_factory=dict[str, str])
     """The successor's full id for the part of each reservation that has moved to another pool, oldest first."""
-    slots: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
-    """The parts of the unconfirmed holds, by the slot in which they end. No list is empty."""
+    ending: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
+    """The parts of the unconfirmed holds, by the tick in which they end. No list is empty."""
     closes_at: datetime | None = None
     first_ends: dict[str, datetime] = field(default_factory=dict[str, datetime])
     """The ``expires_at`` of the first answer, for each active reservation whose hold has got another end."""
+    has_slots: bool = False
+    """If true, ``capacity``, ``reserved`` and ``remaining`` are the sums of the slots that are on sale."""
+    slot_capacity: dict[str, int] = field(default_factory=dict[str, int])
+    """The slots that are on sale."""
+    slot_remaining: dict[str, int] = field(default_factory=dict[str, int])
+    """The same slots, in the same order."""
+    slot_reserved: dict[str, int] = field(default_factory=dict[str, int])
+    """Also the slots that were taken out of the sale with units in them."""
+    packed_capacities: bytes = b""
 
     @property
     def exists(self) -> bool:
@@ -307,7 +361,16 @@ class PoolState(State):
 
     @property
     def remaining(self) -> int:
+        if self.has_slots:
+            return sum(self.slot_remaining.values())
         return max(0, self.capacity - self.reserved)
+
+    def remaining_in(self, slots: Slots) -> int:
+        """Return the least that remains in those of a reservation's slots that are on sale."""
+        if not slots:
+            return max(0, self.capacity - self.reserved)
+        remaining = self.slot_remaining
+        return min([remaining[slot] for slot in slots if slot in remaining], default=0)
 
     @applies(PoolCreated)
     def created(self, event: PoolCreated) -> None:
@@ -335,6 +398,16 @@ class PoolState(State):
             self.labels = event.labels
         if event.closes_at is not UNSET:
             self.closes_at = event.closes_at
+        if event.reserved is not UNSET:
+            self.reserved = event.reserved
+        if event.slots is not UNSET:
+            self._set_slots(event.slots)
+
+    @applies(PoolCreatedWithSlots)
+    def created_with_slots(self, event: PoolCreatedWithSlots) -> None:
+        self.has_slots = True
+        self.closed = event.closed
+        self.changed(event)
 
     @applies(PoolClosed)
     def was_closed(self, event: PoolClosed) -> None:
@@ -351,8 +424,12 @@ class PoolState(State):
     def granted(self, event: Reserved) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
-        self.reserved += event.quantity
-        self.reservations[event.part] = Reservation(event.quantity, event.quantity, self.remaining, self.version)
+        slots = event.slots or ()
+        self._add_units(slots, event.quantity)
+        remaining = self.remaining_in(slots)
+        self.reservations[event.part] = Reservation(
+            event.quantity, event.quantity, remaining, self.version, None, None, slots
+        )
         if event.confirmed is True:
             # The end of a confirmed hold is of no interest.
             self.reservations[event.part].hold = Hold(_EPOCH, "confirmed")
@@ -370,8 +447,8 @@ class PoolState(State):
 
     @applies(Held)
     def held(self, event: Held) -> None:
-        self.granted(Reserved(event.part, event.quantity, event.forget_before_us))
-        place = self._enter_slot(event.part, event.expires_at)
+        self.granted(Reserved(event.part, event.quantity, event.forget_before_us, UNSET, event.slots))
+        place = self._enter_tick(event.part, event.expires_at)
         self.reservations[event.part].hold = Hold(event.expires_at, place=place)
 
     @applies(Confirmed)
@@ -379,7 +456,7 @@ class PoolState(State):
         self.version += 1
         hold = self.reservations[event.part].hold
         assert hold is not None
-        self._leave_slot(hold)
+        self._leave_tick(hold)
         hold.outcome = "confirmed"
 
     @applies(Expired)
@@ -392,46 +469,68 @@ class PoolState(State):
     @applies(Resized)
     def resized(self, event: Resized) -> None:
         self.version += 1
-        self.reserved += event.difference
         reservation = self.reservations[event.part]
+        self._add_units(reservation.slots, -reservation.held)
         reservation.held += event.difference
+        if event.slots is not UNSET:
+            reservation.first_slots = reservation.first_slots or reservation.slots
+            reservation.slots = event.slots
+        self._add_units(reservation.slots, reservation.held)
         if event.difference:
             reservation.resized_to = reservation.held
         if event.expires_at is not UNSET:
             hold = reservation.hold
             assert hold is not None
-            self._leave_slot(hold)
+            self._leave_tick(hold)
             if event.part not in self.first_ends:
                 self.first_ends[event.part] = hold.expires_at
-            hold.place = self._enter_slot(event.part, event.expires_at)
+            hold.place = self._enter_tick(event.part, event.expires_at)
             hold.expires_at = event.expires_at
 
     def _free(self, event: Released | Expired) -> None:
         self.version += 1
         self._forget(event.forget_before_us)
-        self.reserved -= event.quantity
         reservation = self.reservations[event.part]
+        self._add_units(reservation.slots, -event.quantity)
         reservation.held -= event.quantity
         if not reservation.held:
             self.released.append((event.at_us, event.part))
             if reservation.hold is not None and not reservation.hold.outcome:
-                self._leave_slot(reservation.hold)
+                self._leave_tick(reservation.hold)
             if event.part in self.first_ends:
                 del self.first_ends[event.part]
 
-    def _enter_slot(self, part: str, expires_at: datetime) -> int:
-        """Add a hold to its slot, and return its place there."""
-        slot = _slot_of(expires_at)
-        if slot not in self.slots:
-            self.slots[slot] = []
-        parts = self.slots[slot]
+    def _add_units(self, slots: Slots, units: int) -> None:
+        if not slots:
+            self.reserved += units
+        for slot in slots:
+            reserved = self.slot_reserved.get(slot, 0) + units
+            self.slot_reserved[slot] = reserved
+            if slot in self.slot_capacity:
+                self.reserved += units
+                self.slot_remaining[slot] = max(0, self.slot_capacity[slot] - reserved)
+
+    def _set_slots(self, changed: dict[str, int | None]) -> None:
+        capacities = _on_sale(self.slot_capacity, changed)
+        reserved = {slot: units for slot, units in self.slot_reserved.items() if units}
+        self.slot_reserved = reserved
+        self.slot_capacity = capacities
+        self.slot_remaining = {slot: max(0, capacities[slot] - reserved.get(slot, 0)) for slot in capacities}
+        self.packed_capacities = pack_capacities(capacities)
+
+    def _enter_tick(self, part: str, expires_at: datetime) -> int:
+        """Add a hold to its tick, and return its place there."""
+        tick = _tick_of(expires_at)
+        if tick not in self.ending:
+            self.ending[tick] = []
+        parts = self.ending[tick]
         parts.append(part)
         return len(parts) - 1
 
-    def _leave_slot(self, hold: Hold) -> None:
-        """Give a hold's place to the last one of its slot. That is cheap to do, and to undo, in a list of any size."""
-        slot = _slot_of(hold.expires_at)
-        parts = self.slots[slot]
+    def _leave_tick(self, hold: Hold) -> None:
+        """Give a hold's place to the last one of its tick. That is cheap to do, and to undo, in a list of any size."""
+        tick = _tick_of(hold.expires_at)
+        parts = self.ending[tick]
         if hold.place < len(parts) - 1:
             last = self.reservations[parts[-1]].hold
             assert last is not None
@@ -439,7 +538,7 @@ class PoolState(State):
             parts[hold.place] = parts[-1]
         del parts[-1]
         if not parts:
-            del self.slots[slot]
+            del self.ending[tick]
 
     def _forget(self, before_us: int) -> None:
         released, forgotten = self.released, self.forgotten
@@ -453,8 +552,12 @@ class PoolState(State):
         self.forgotten = forgotten
 
 
-def _slot_of(time: datetime) -> int:
-    return (time - _EPOCH) // _SLOT
+def _on_sale(capacities: dict[str, int], changed: dict[str, int | None]) -> dict[str, int]:
+    return {slot: capacity for slot, capacity in {**capacities, **changed}.items() if capacity is not None}
+
+
+def _tick_of(time: datetime) -> int:
+    return (time - _EPOCH) // _TICK
 
 
 # --------------------------------------------------------------------------------------------------------- decisions
@@ -469,6 +572,8 @@ class PoolChange(Struct, frozen=True):
     ends_at: datetime | UnsetType | None = UNSET
     labels: dict[str, str] | UnsetType = UNSET
     closes_at: datetime | UnsetType | None = UNSET
+    slots: dict[str, int | None] | UnsetType = UNSET
+    """New capacities for some slots. ``None`` takes a slot out of the sale."""
 
 
 class Terms(Struct, frozen=True):
@@ -498,18 +603,38 @@ def change(state: PoolState, wanted: PoolChange) -> PoolCreated | PoolChanged | 
     ends_at = state.ends_at if wanted.ends_at is UNSET else wanted.ends_at
     if starts_at is not None and ends_at is not None and not starts_at < ends_at:
         raise InvalidChange("starts_at must be before ends_at")
-    if not state.exists:
+    if not state.exists and wanted.slots is UNSET:
         if wanted.capacity is UNSET:
-            raise InvalidChange("there is no such pool yet: capacity is required to create it")
+            raise InvalidChange("there is no such pool yet: capacity is required to create it, or slots")
         region = None if wanted.region is UNSET else wanted.region
         labels = {} if wanted.labels is UNSET else wanted.labels
         return PoolCreated(wanted.capacity, region, starts_at, ends_at, labels, wanted.closes_at or UNSET)
-    new: dict[str, Any] = {}
+    new = dict(_change_slots(state, wanted))
     for name in PoolChange.__struct_fields__:
         value = getattr(wanted, name)
-        if value is not UNSET and value != getattr(state, name):
+        if name != "slots" and value is not UNSET and value != getattr(state, name):
             new[name] = value
+    if not state.exists:
+        return PoolCreatedWithSlots(**new)
     return PoolChanged(**new) if new else None
+
+
+def _change_slots(state: PoolState, wanted: PoolChange) -> dict[str, Any]:
+    """Return the fields of ``PoolChanged`` that concern slots."""
+    if wanted.capacity is not UNSET and (state.has_slots or wanted.slots is not UNSET):
+        raise InvalidChange("a pool with slots has no capacity of its own: give only slots")
+    if wanted.slots is UNSET:
+        return {}
+    if state.exists and not state.has_slots:
+        raise InvalidChange("this pool has one capacity, and cannot get slots: create another pool for them")
+    changed = {slot: new for slot, new in wanted.slots.items() if new != state.slot_capacity.get(slot)}
+    if not changed:
+        return {}
+    capacities = _on_sale(state.slot_capacity, changed)
+    if len(capacities) > SLOTS_MAX:
+        raise InvalidChange(f"a pool has up to {SLOTS_MAX:,} slots, not {len(capacities):,}: set past ones to null")
+    reserved = sum(state.slot_reserved.get(slot, 0) for slot in capacities)
+    return {"slots": changed, "capacity": sum(capacities.values()), "reserved": reserved}
 
 
 def adjust(
@@ -526,12 +651,14 @@ def adjust(
     if add_capacity is not None:
         if wanted.capacity is not UNSET:
             raise InvalidChange("give capacity or add_capacity, not both")
+        if state.has_slots or wanted.slots is not UNSET:
+            raise InvalidChange("add_capacity is not for slots: give their new capacities, with if_version")
         if state.exists:
             wanted = replace(wanted, capacity=state.capacity + add_capacity)
     event = change(state, wanted)
     closes_at = state.closes_at if wanted.closes_at is UNSET else wanted.closes_at
     if closed is False and _has_passed(closes_at, now):
-        if closes_at != state.closes_at:
+        if wanted.closes_at is not UNSET:
             raise InvalidChange("closes_at has passed, but closed is false: give a later time, or leave one out")
         event = change(state, replace(wanted, closes_at=None))
     # The outcome must not depend on whether the reminder for the earlier time has run yet.
@@ -539,6 +666,8 @@ def adjust(
         closed = True
     if closed is None or closed == state.closed:
         return event
+    if isinstance(event, PoolCreatedWithSlots):
+        return replace(event, closed=closed)
     members = asdict(event or PoolChanged())
     if closed:
         return PoolClosed(**members)
@@ -557,21 +686,24 @@ def reserve(
     reservations_max: int,
     expires_at: datetime | None = None,
     now: datetime | None = None,
+    slots: Slots = (),
 ) -> Reserved | Held | None:
     """Grant the quantity, unless this repeats a reservation. ``now`` is needed for retries and ``closes_at``."""
     _check_range("quantity", quantity, 1, QUANTITY_MAX)
     check_exists(state)
+    if slots or state.has_slots:
+        _check_slots(state, slots)
     known = state.reservations.get(part)
     if known is not None:
         _check_active(state, part, now)
-        _check_same(state, known, quantity)
+        _check_same(state, known, quantity, slots)
         return None
-    _check_room(state, quantity, now)
+    _check_room(state, dict.fromkeys(slots, quantity) if slots else {None: quantity}, now)
     if _is_full(state, reservations_max, forget_before_us):
         raise PoolTooLarge(f"the pool remembers {reservations_max} reservations already")
     if expires_at is None:
-        return Reserved(part, quantity, _next_to_forget(state, forget_before_us))
-    return Held(part, quantity, expires_at, _next_to_forget(state, forget_before_us))
+        return Reserved(part, quantity, _next_to_forget(state, forget_before_us), UNSET, slots or UNSET)
+    return Held(part, quantity, expires_at, _next_to_forget(state, forget_before_us), slots or UNSET)
 
 
 def expiry(now: datetime, hold_s: int) -> datetime:
@@ -597,11 +729,14 @@ def expire(state: PoolState, part: str, *, now_us: int, forget_before_us: int) -
     # The reminder for the former end of an extended hold may have been on its way.
     if part in state.first_ends and _EPOCH + timedelta(microseconds=now_us) < known.expires_at:
         return None
-    return Expired(part, known.held, now_us, _next_to_forget(state, forget_before_us))
+    expired = Expired(part, known.held, now_us, _next_to_forget(state, forget_before_us))
+    if known.slots:
+        return _in_slots(state, expired, known.slots)
+    return expired
 
 
 def overdue_with(state: PoolState, part: str, now: datetime) -> list[str]:
-    """Return other unconfirmed holds to free together with this one: from its slot on, in the slots that have passed.
+    """Return other unconfirmed holds to free together with this one: from its tick on, in the ticks that have passed.
 
     The newest come first. Reminders are delivered oldest first, so theirs are the least likely to be on their way.
     """
@@ -609,11 +744,11 @@ def overdue_with(state: PoolState, part: str, now: datetime) -> list[str]:
     if known is None or known.expires_at is None:
         # The reminder was cancelled on its way. The journal would refuse any event, and the pool would be reloaded.
         return []
-    passed = range(_slot_of(known.expires_at), _slot_of(now))
+    passed = range(_tick_of(known.expires_at), _tick_of(now))
     overdue: list[str] = []
-    for slot in reversed(passed[:_SLOTS_SEARCHED_MAX]):
-        if slot in state.slots:
-            for other in reversed(state.slots[slot]):
+    for tick in reversed(passed[:_TICKS_SEARCHED_MAX]):
+        if tick in state.ending:
+            for other in reversed(state.ending[tick]):
                 if other != part:
                     overdue.append(other)
                 if len(overdue) == _OVERDUE_MAX:
@@ -622,19 +757,41 @@ def overdue_with(state: PoolState, part: str, now: datetime) -> list[str]:
 
 
 def resize(
-    state: PoolState, pool_id: str, part: str, quantity: int | None, now: datetime, hold_s: int | None = None
+    state: PoolState,
+    pool_id: str,
+    part: str,
+    quantity: int | None,
+    now: datetime,
+    hold_s: int | None = None,
+    slots: Slots = (),
 ) -> Resized | None:
-    """Give a reservation another quantity, or a hold another end. Only additional units must be available."""
+    """Give a reservation another quantity or other slots, or a hold another end. Its own units count as free."""
     terms = terms_of_move(state, pool_id, part, quantity, now, hold_s)
     known = state.reservations[part]
-    difference = terms.quantity - known.held
-    if difference > 0:
-        _check_room(state, difference, now)
+    if slots:
+        _check_slots(state, slots)
+    slots = slots or known.slots
+    event = Resized(part, terms.quantity - known.held)
+    differences = _differences(known, slots, terms.quantity)
+    wanted = differences or {None: event.difference}
+    if additional := {slot: units for slot, units in wanted.items() if units > 0}:
+        _check_room(state, additional, now)
     if terms.expires_at is not None and terms.expires_at != known.expires_at:
-        return Resized(part, difference, terms.expires_at)
-    if difference:
-        return Resized(part, difference)
+        event = replace(event, expires_at=terms.expires_at)
+    if differences:
+        on_sale = sum(units for slot, units in differences.items() if slot in state.slot_capacity)
+        return replace(event, slots=slots, differences=differences, units=on_sale)
+    if event.difference or event.expires_at is not UNSET:
+        return event
     return None
+
+
+def _differences(known: Reservation, slots: Slots, quantity: int) -> dict[str, int]:
+    """Return the additional units in each slot that changes if a reservation takes this quantity in these slots."""
+    before = dict.fromkeys(known.slots, known.held)
+    after = dict.fromkeys(slots, quantity)
+    differences = {slot: after.get(slot, 0) - before.get(slot, 0) for slot in after | before}
+    return {slot: units for slot, units in differences.items() if units}
 
 
 def release(
@@ -654,7 +811,15 @@ def release(
     if not known.held or (only_unconfirmed and known.expires_at is None):
         return None
     freed = known.held if quantity is None else min(quantity, known.held)
-    return Released(part, freed, now_us, _next_to_forget(state, forget_before_us))
+    released = Released(part, freed, now_us, _next_to_forget(state, forget_before_us))
+    if known.slots:
+        return _in_slots(state, released, known.slots)
+    return released
+
+
+def _in_slots(state: PoolState, event: Freed, slots: Slots) -> Freed:
+    on_sale = sum(slot in state.slot_capacity for slot in slots)
+    return replace(event, slots=slots, units=event.quantity * on_sale)
 
 
 def find(state: PoolState, pool_id: str, part: str) -> Reservation:
@@ -704,6 +869,10 @@ def _check_range(name: str, value: int, least: int, most: int) -> None:
 def _check_members(wanted: PoolChange) -> None:
     if wanted.capacity is not UNSET:
         _check_range("capacity", wanted.capacity, 0, CAPACITY_MAX)
+    if wanted.slots is not UNSET:
+        for slot, capacity in wanted.slots.items():
+            check_id("a slot's id", slot)
+            _check_range(f"the capacity of the slot {slot}", capacity or 0, 0, CAPACITY_MAX)
     if isinstance(wanted.region, str):
         _check_range("the length of region", len(wanted.region), 1, TEXT_MAX_CHARS)
     for time in (wanted.starts_at, wanted.ends_at, wanted.closes_at):
@@ -720,17 +889,35 @@ def _has_passed(time: datetime | None, now: datetime | None) -> bool:
     return time is not None and now is not None and time <= now
 
 
-def _check_room(state: PoolState, quantity: int, now: datetime | None) -> None:
+def _check_slots(state: PoolState, slots: Slots) -> None:
+    if not state.has_slots:
+        raise InvalidChange("this pool has no slots: leave them out")
+    if not slots:
+        raise InvalidChange("this pool has slots: name the ones to take")
+    _check_range("the number of slots", len(slots), 1, SLOTS_TAKEN_MAX)
+    if len(set(slots)) < len(slots):
+        raise InvalidChange("a slot is named twice: name it once, and raise the quantity")
+
+
+def _check_room(state: PoolState, wanted: Mapping[str, int] | Mapping[None, int], now: datetime | None) -> None:
+    """Check the additional units in each slot. The key ``None`` stands for a pool without slots."""
+    for slot in wanted:
+        if slot is not None and slot not in state.slot_capacity:
+            raise SlotNotFound(f"this pool has no slot {slot:.128} on sale", slot=slot[:128])
     # Most pools have no closing time, and this spares each of their reservations two calls.
     if state.closed or (state.closes_at is not None and is_closed(state, now)):
         raise PoolIsClosed("the pool is closed", version=state.version)
-    if quantity > state.capacity - state.reserved:
-        raise InsufficientCapacity(
-            f"{state.remaining} remain, {quantity} were requested",
-            remaining=state.remaining,
-            requested=quantity,
-            version=state.version,
-        )
+    for slot, units in wanted.items():
+        remaining = state.capacity - state.reserved if slot is None else state.slot_remaining[slot]
+        if units > remaining:
+            raise _too_few(state, slot, max(0, remaining), units)
+
+
+def _too_few(state: PoolState, slot: str | None, remaining: int, units: int) -> Rejected:
+    details: dict[str, Any] = {"remaining": remaining, "requested": units, "version": state.version}
+    if slot is None:
+        return InsufficientCapacity(f"{remaining} remain, {units} were requested", **details)
+    return InsufficientCapacity(f"{remaining} remain in the slot {slot}, {units} were requested", slot=slot, **details)
 
 
 def _check_active(state: PoolState, part: str, now: datetime | None) -> None:
@@ -750,12 +937,14 @@ def _moved(rejection: type[Rejected], state: PoolState, part: str) -> Rejected:
     return rejection(f"this reservation has moved: use the id {moved_to}", moved_to=moved_to, version=state.version)
 
 
-def _check_same(state: PoolState, known: Reservation, quantity: int) -> None:
+def _check_same(state: PoolState, known: Reservation, quantity: int, slots: Slots) -> None:
     """Reject the second use of a reservation id, unless it is a retry."""
     if known.quantity != quantity:
         raise ReservationConflict(
             f"this reservation_id was used for a quantity of {known.quantity}, not {quantity}", version=state.version
         )
+    if set(slots) != set(known.first_slots or known.slots):
+        raise ReservationConflict("this reservation_id was used for other slots", version=state.version)
 
 
 def _is_full(state: PoolState, reservations_max: int, forget_before_us: int) -> bool:

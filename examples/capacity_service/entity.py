@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from typing import ClassVar, Final
 
@@ -15,14 +16,25 @@ from examples.capacity_service.answers import (
     Confirmation,
     PoolAnswer,
     PoolDescription,
-    PoolView,
+    PoolEntry,
     ReleaseAnswer,
     ReservationState,
     ReserveAnswer,
+    SlotAnswer,
     time_text,
 )
-from examples.capacity_service.domain import OtherTerms, Plan, PlanNeeded, PoolChange, PoolEvent, PoolState, Terms
+from examples.capacity_service.domain import (
+    OtherTerms,
+    Plan,
+    PlanNeeded,
+    PoolChange,
+    PoolEvent,
+    PoolState,
+    Slots,
+    Terms,
+)
 from examples.capacity_service.ids import full_id, made_part
+from examples.capacity_service.packed_slots import pack_numbers
 
 __all__ = ["Pool", "PoolSettings", "describe"]
 
@@ -40,7 +52,7 @@ class PoolSettings(Struct, frozen=True, kw_only=True):
 
 
 class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
-    """A limited number of units, which are never oversold. Each change is one event."""
+    """A limited number of units, which are never oversold. Each change is one event, also in several slots."""
 
     settings: ClassVar[PoolSettings] = PoolSettings()
     """Set this before the first pool is activated. A replay under other settings gives the same state."""
@@ -48,7 +60,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     @command
     def change(self, wanted: PoolChange) -> PoolAnswer:
         """Create the pool, or change the given members."""
-        return self._change(domain.adjust(self.state, wanted, None, None, None, self._now_for(wanted)))
+        return self._change(domain.adjust(self.state, wanted, None, None, None, self._now_for(wanted)), wanted)
 
     @command
     def adjust(
@@ -60,27 +72,34 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     ) -> PoolAnswer:
         """Like ``change``, but it can also add capacity, require a version, and close or open the pool."""
         event = domain.adjust(self.state, wanted, add_capacity, if_version, closed, self._now_for(wanted))
-        return self._change(event)
+        return self._change(event, wanted)
 
     @command
-    def reserve(self, quantity: int, client_part: str | None) -> ReserveAnswer:
-        """Reserve units. A client that repeats its own ``client_part`` gets the first reply again."""
-        return self._grant(quantity, client_part)
+    def reserve(self, quantity: int, client_part: str | None, slots: Slots = ()) -> ReserveAnswer:
+        """Reserve units in each slot. A client that repeats its own ``client_part`` gets the first reply again."""
+        return self._grant(quantity, client_part, slots)
 
     @command
-    def hold(self, quantity: int, client_part: str | None, hold_s: int) -> ReserveAnswer:
-        """Like ``reserve``, but the units are free again after ``hold_s`` seconds unless the hold is confirmed."""
-        return self._grant(quantity, client_part, domain.expiry(self.context.now, hold_s))
+    def hold(self, quantity: int, client_part: str | None, hold_s: int, slots: Slots = ()) -> ReserveAnswer:
+        """Like ``reserve``, but the units are free again after ``hold_s`` seconds unless the hold is confirmed.
+
+        The holds of one order count from the time ``holds_from`` of their context, so that they end together.
+        """
+        start = self.context.metadata.get("holds_from")
+        now = self.context.now if start is None else datetime.fromisoformat(start)
+        return self._grant(quantity, client_part, slots, domain.expiry(now, hold_s))
 
     @command
-    def reserve_one_of(self, count: int, quantity: int, client_part: str | None, hold_s: int | None) -> ReserveAnswer:
+    def reserve_one_of(
+        self, count: int, quantity: int, client_part: str | None, hold_s: int | None, slots: Slots = ()
+    ) -> ReserveAnswer:
         """Reserve or hold one of ``count`` items whose idempotency keys are numbered.
 
         A key covers all arguments. So a retry with fewer items is refused, and does not get the replies of other items.
         """
         if hold_s is None:
-            return self._grant(quantity, client_part)
-        return self._grant(quantity, client_part, domain.expiry(self.context.now, hold_s))
+            return self._grant(quantity, client_part, slots)
+        return self._grant(quantity, client_part, slots, domain.expiry(self.context.now, hold_s))
 
     @command
     def confirm(self, part: str) -> Confirmation:
@@ -99,6 +118,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             known.held,
             state.version,
             known.is_confirmed,
+            known.slots or UNSET,
         )
 
     @command
@@ -124,18 +144,20 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         return self._release(part, quantity, only_unconfirmed=only_unconfirmed)
 
     @command
-    def resize(self, part: str, quantity: int | None, hold_s: int | None = None) -> ReserveAnswer:
-        """Let a reservation hold another quantity. With ``hold_s``, an unconfirmed hold ends that long from now."""
+    def resize(self, part: str, quantity: int | None, hold_s: int | None = None, slots: Slots = ()) -> ReserveAnswer:
+        """Give a reservation another quantity or other slots. With ``hold_s``, a hold ends that long from now."""
         pool_id = self.entity_id
         state = self.state
-        event = domain.resize(state, pool_id, part, quantity, self.context.now, hold_s)
+        event = domain.resize(state, pool_id, part, quantity, self.context.now, hold_s, slots)
         self._record(event)
         if event is not None and event.expires_at is not UNSET:
             # This replaces the hold's reminder.
             self.remind(part, self.expire(part), at=event.expires_at)
         known = state.reservations[part]
+        remaining = state.remaining_in(known.slots)
+        expiry = time_text(known.expires_at)
         return ReserveAnswer(
-            full_id(pool_id, part), pool_id, known.held, state.remaining, state.version, time_text(known.expires_at)
+            full_id(pool_id, part), pool_id, known.held, remaining, state.version, expiry, known.slots or UNSET
         )
 
     @command
@@ -153,12 +175,12 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         return self._release(part, None, moved_to=full_id(to_pool_id, plan.part))
 
     @command
-    def arrive(self) -> ReserveAnswer:
+    def arrive(self, slots: Slots = ()) -> ReserveAnswer:
         """Grant the successor of a reservation that departs from another pool."""
         plan = self._plan()
         if plan is None:
             raise PlanNeeded("call depart first, in the same transaction")
-        return self._grant_part(plan.terms.quantity, plan.part, plan.terms.expires_at, plan.confirmed)
+        return self._grant_part(plan.terms.quantity, plan.part, slots, plan.terms.expires_at, plan.confirmed)
 
     @query
     def check_exists(self) -> None:
@@ -187,12 +209,15 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         return found
 
     @published(indexes=[by("region"), by_each("labels"), by_window("starts_at", "ends_at"), by_range("pool_id")])
-    def availability(self) -> PoolView | None:
+    def availability(self) -> PoolEntry | None:
         """Return the pool's entry in the view that every node keeps. A closed pool has none."""
         state = self.state
         if not state.exists or state.closed:
             return None
-        return PoolView(
+        packed: bytes | UnsetType = UNSET
+        if state.has_slots:
+            packed = state.packed_capacities + pack_numbers(state.slot_remaining.values())
+        return PoolEntry(
             pool_id=self.entity_id,
             capacity=state.capacity,
             remaining=state.remaining,
@@ -201,6 +226,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             starts_at=state.starts_at,
             ends_at=state.ends_at,
             labels=state.labels,
+            packed_slots=packed,
         )
 
     @command
@@ -214,7 +240,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     @command
     def move_in(self, terms: Terms) -> ReserveAnswer:
         """The ``arrive`` of ``former_moves.py``."""
-        return self._grant(terms.quantity, None, terms.expires_at)
+        return self._grant(terms.quantity, None, (), terms.expires_at)
 
     def _state_of(self, part: str) -> ReservationState:
         pool_id = self.entity_id
@@ -230,6 +256,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             known.expires_at,
             moved_to,
             known.is_confirmed,
+            known.slots or UNSET,
         )
 
     def _now_for(self, wanted: PoolChange) -> datetime | None:
@@ -238,7 +265,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             return None
         return self.context.now
 
-    def _change(self, event: PoolEvent | None) -> PoolAnswer:
+    def _change(self, event: PoolEvent | None, wanted: PoolChange) -> PoolAnswer:
         domain.check_id("a pool's id", self.entity_id)
         state = self.state
         closes_at_before = state.closes_at
@@ -250,17 +277,20 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             else:
                 self.forget(_CLOSING)
         closed = state.closed or UNSET
-        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version, closed)
+        slots = UNSET if wanted.slots is UNSET else _describe_slots(state, wanted.slots)
+        return PoolAnswer(self.entity_id, state.capacity, state.reserved, state.remaining, state.version, closed, slots)
 
-    def _grant(self, quantity: int, part: str | None, expires_at: datetime | None = None) -> ReserveAnswer:
+    def _grant(
+        self, quantity: int, part: str | None, slots: Slots, expires_at: datetime | None = None
+    ) -> ReserveAnswer:
         if part is None:
             part = made_part(self.context.new_id())
         else:
             domain.check_id("client_part", part)
-        return self._grant_part(quantity, part, expires_at)
+        return self._grant_part(quantity, part, slots, expires_at)
 
     def _grant_part(
-        self, quantity: int, part: str, expires_at: datetime | None, confirmed: bool = False
+        self, quantity: int, part: str, slots: Slots, expires_at: datetime | None, confirmed: bool = False
     ) -> ReserveAnswer:
         pool_id = self.entity_id
         state = self.state
@@ -277,6 +307,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             reservations_max=self.settings.reservations_max,
             expires_at=expires_at,
             now=now,
+            slots=slots,
         )
         if confirmed and event is not None:
             event = replace(event, confirmed=True)
@@ -288,7 +319,10 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
         first_expiry: str | UnsetType = UNSET
         if first.hold is not None and not confirmed:
             first_expiry = time_text(state.first_ends.get(part, first.hold.expires_at))
-        return ReserveAnswer(full_id(pool_id, part), pool_id, quantity, first.remaining, first.version, first_expiry)
+        first_slots = first.first_slots or first.slots or UNSET
+        return ReserveAnswer(
+            full_id(pool_id, part), pool_id, quantity, first.remaining, first.version, first_expiry, first_slots
+        )
 
     def _release(
         self, part: str, quantity: int | None, moved_to: str | None = None, *, only_unconfirmed: bool = False
@@ -313,9 +347,8 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
                 self.forget(part)
             self.emit(replace(event, moved_to=moved_to))
         successor = state.moved.get(part, UNSET)
-        return ReleaseAnswer(
-            full_id(pool_id, part), pool_id, released, known.held, state.remaining, state.version, successor
-        )
+        remaining = state.remaining_in(known.slots)
+        return ReleaseAnswer(full_id(pool_id, part), pool_id, released, known.held, remaining, state.version, successor)
 
     def _record(self, event: PoolEvent | None) -> None:
         if event is not None:
@@ -346,4 +379,13 @@ def describe(pool_id: str, state: PoolState, now: datetime | None = None) -> Poo
         labels=state.labels,
         closed=domain.is_closed(state, now) or UNSET,
         closes_at=state.closes_at or UNSET,
+        slots=_describe_slots(state, state.slot_capacity) if state.has_slots else UNSET,
     )
+
+
+def _describe_slots(state: PoolState, slots: Iterable[str]) -> dict[str, SlotAnswer]:
+    return {
+        slot: SlotAnswer(state.slot_capacity[slot], state.slot_reserved.get(slot, 0), state.slot_remaining[slot])
+        for slot in slots
+        if slot in state.slot_capacity
+    }

@@ -1,26 +1,28 @@
 """Finds the pools that match an availability query.
 
-The view's indexes find pools by region, time and labels. The remaining capacity is then checked for each pool.
+The view's indexes find pools by region, time and labels. Capacity and slots are then checked for each pool.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from actorkit.readmodel import Query, View, after, before
-from examples.capacity_service.answers import PoolView
+from examples.capacity_service.answers import PoolEntry, PoolView, SlotView
+from examples.capacity_service.packed_slots import find, key_of
 
 __all__ = ["Filter", "RecentAnswers"]
 
 _KEPT_MAX_BYTES: Final = 16 << 20
 _KEY_MAX_BYTES: Final = 1 << 14
-"""The most memory that a query without pool ids takes as a key of the cache."""
+"""The most memory that a query without pool ids and slots takes as a key of the cache."""
+_SLOT_MAX_BYTES: Final = 200
 
 
 class Filter(Struct, frozen=True, kw_only=True):
@@ -32,14 +34,16 @@ class Filter(Struct, frozen=True, kw_only=True):
     ends_after: datetime | None = None
     labels: tuple[tuple[str, str], ...] = ()
     min_remaining: int = 0
+    """With ``slots``, it applies to each of them."""
+    slots: tuple[str, ...] = ()
 
     def digest(self) -> str:
-        """Return a hash that does not depend on the order of ids and labels."""
+        """Return a hash that does not depend on the order of ids, labels and slots."""
         ids = None if self.pool_ids is None else sorted(self.pool_ids)
         parts = (ids, self.region, self.starts_before, self.ends_after, sorted(self.labels), self.min_remaining)
-        return blake2b(msgspec.msgpack.encode(parts), digest_size=8).hexdigest()
+        return blake2b(msgspec.msgpack.encode((*parts, sorted(self.slots))), digest_size=8).hexdigest()
 
-    def select(self, view: View[PoolView]) -> Query[PoolView]:
+    def select(self, view: View[PoolEntry]) -> Query[PoolEntry]:
         """Return the query for the matching pools."""
         if self.pool_ids is None:
             return view.select(**self.question())
@@ -58,11 +62,32 @@ class Filter(Struct, frozen=True, kw_only=True):
             question["ends_at"] = after(self.ends_after)
         return question
 
-    def _predicate(self, ids: frozenset[str] | None) -> Callable[[PoolView], bool] | None:
+    def answers(self, pools: Iterable[PoolEntry]) -> Iterator[PoolView]:
+        """Show matching pools, each with the slots that were asked for."""
+        keys = {slot: key_of(slot) for slot in self.slots}
+        for pool in pools:
+            packed = pool.packed_slots or b""
+            slots = {slot: SlotView(*found) for slot, key in keys.items() if (found := find(packed, key))}
+            yield pool.answer(slots or UNSET)
+
+    def _predicate(self, ids: frozenset[str] | None) -> Callable[[PoolEntry], bool] | None:
         least = self.min_remaining
+        if self.slots:
+            keys = [key_of(slot) for slot in self.slots]
+            return lambda pool: (ids is None or pool.pool_id in ids) and _has_room(pool, keys, least)
         if ids is not None:
             return lambda pool: pool.remaining >= least and pool.pool_id in ids
         return (lambda pool: pool.remaining >= least) if least else None
+
+
+def _has_room(pool: PoolEntry, keys: list[bytes], least: int) -> bool:
+    if pool.packed_slots is UNSET:
+        return False
+    for key in keys:
+        found = find(pool.packed_slots, key)
+        if found is None or found[1] < least:
+            return False
+    return True
 
 
 class RecentAnswers:
@@ -87,7 +112,7 @@ class RecentAnswers:
 
     def keep(self, wanted: Filter, limit: int, pools: bytes) -> None:
         """Cache the page that ``get`` has just missed."""
-        size = len(pools) + _KEY_MAX_BYTES
+        size = len(pools) + _KEY_MAX_BYTES + len(wanted.slots) * _SLOT_MAX_BYTES
         if wanted.pool_ids is None and self._bytes + size <= self._kept_max_bytes:
             self._kept[wanted, limit] = pools
             self._bytes += size

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections
-from examples.capacity_service.analytics import PoolStates, export
+from examples.capacity_service.analytics import TABLES, PoolStates, export
 from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
@@ -93,12 +93,12 @@ async def test_table_rebuild_and_files_have_the_numbers_of_the_bookings(
             await writer.wait()
         expected = await booking
         final = {pool: (figures.capacity, figures.reserved) for pool, figures in expected.pools.items()}
-        async with Projections(journal, database, [PoolStates]) as projections:
+        async with Projections(journal, database, TABLES) as projections:
             await projections.caught_up(PoolStates)
             assert await last_states(projections) == final
             await export(projections, parquet)
             assert await export(projections, parquet) == []
-        async with Projections(journal, f"sqlite:///{tmp_path}/anew.db", [PoolStates]) as anew:
+        async with Projections(journal, f"sqlite:///{tmp_path}/anew.db", TABLES) as anew:
             await anew.caught_up(PoolStates)
             assert await last_states(anew) == final
     counts = "count(*), count(DISTINCT (pool, version)), sum(quantity), sum(CAST(quantity > 0 AS INTEGER))"
@@ -143,7 +143,7 @@ async def test_each_version_of_a_pool_with_holds_has_its_row(tmp_path: Path) -> 
         await pool.hold(1, "abandoned", 600)
         await pool.expire("abandoned")
         await change_reservation(system, "p", "paid", to_pool_id="q")
-    async with Projections(journal, f"sqlite:///{tmp_path}/analytics.db", [PoolStates]) as projections:
+    async with Projections(journal, f"sqlite:///{tmp_path}/analytics.db", TABLES) as projections:
         await projections.caught_up(PoolStates)
         assert await last_states(projections) == {"p": (9, 0), "q": (7, 3)}
         states = projections.table(PoolStates)

@@ -118,6 +118,26 @@ async def test_a_write_that_changes_nothing_takes_no_version(actor_system):
             assert (await system.state_at(Pool, pool_id, version=version)).state.version == version
 
 
+async def test_a_rejected_transaction_undoes_the_changes_of_slots_without_reloading_the_pool(actor_system):
+    system = await actor_system(Pool)
+    pool = system.get(Pool, "p")
+    await pool.change(PoolChange(slots={f"s{number}": 2 for number in range(1_000)}))
+    await pool.hold(1, "a", 60, ("s1", "s2"))
+    before = await pool.describe()
+    calls = [
+        pool.reserve(1, None, ("s2", "s3")),
+        pool.resize("a", 2, None, ("s2", "s4")),
+        pool.release("a", None),
+        pool.change(PoolChange(slots={"s1": None, "new": 5})),
+    ]
+    with capture_logs() as logs:
+        for call in calls:
+            with pytest.raises(PoolNotFound):
+                await system.atomically(call, system.get(Pool, "q").reserve(1, None))
+            assert await pool.describe() == before
+    assert [each for each in logs if each["event"] == "entity.not_undone"] == []
+
+
 async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_pool(actor_system):
     system = await actor_system(Pool)
     pool = system.get(Pool, "p")

@@ -15,6 +15,7 @@ from examples.capacity_service.domain import (
     PoolChanged,
     PoolClosed,
     PoolCreated,
+    PoolCreatedWithSlots,
     PoolOpened,
     Released,
     Reserved,
@@ -44,13 +45,26 @@ def test_pools_of_earlier_programs_are_read(golden_events: Callable[..., Any]) -
     golden_events(Pool, "golden/pool.json", history)
 
 
+def test_pools_with_slots_of_earlier_programs_are_read(golden_events: Callable[..., Any]) -> None:
+    history = [
+        PoolCreatedWithSlots(capacity=9, slots={"mon": 3, "tue": 3, "wed": 3}, reserved=0),
+        Reserved("ann", 2, slots=("mon", "tue")),
+        Held("bob", 1, datetime(2026, 1, 1, 12, 10, tzinfo=UTC), slots=("tue", "wed")),
+        PoolChanged(capacity=6, slots={"mon": None}, reserved=4),
+        Released("ann", 1, NOON_US, slots=("mon", "tue"), units=1),
+        Resized("ann", 0, slots=("mon", "wed"), differences={"tue": -1, "wed": 1}, units=0),
+        Expired("bob", 1, NOON_US + 600_000_000, slots=("tue", "wed"), units=2),
+    ]
+    golden_events(Pool, "golden/pool.json", history)
+
+
 def test_the_golden_pool_of_the_first_release_keeps_its_state(
     golden_events: Callable[..., Any], tmp_path: Path
 ) -> None:
     tests = Path(__file__).parent.parent
     file = json.loads((tests / "compatibility/programs/pool.json").read_bytes())
-    # A reservation has since gained two fields, and a golden file needs an example of each newer event.
-    file["histories"][0]["state"]["reads_as"]["reservations"]["a"] += [None, None]
+    # A reservation has since gained four fields, and a golden file needs an example of each newer event.
+    file["histories"][0]["state"]["reads_as"]["reservations"]["a"] += [None, None, [], []]
     file["histories"] += json.loads((tests / "capacity_service/golden/pool.json").read_bytes())["histories"]
     (tmp_path / "pool.json").write_text(json.dumps(file))
     golden_events(Pool, tmp_path / "pool.json", [])

@@ -126,8 +126,8 @@ async def test_each_unconfirmed_hold_keeps_a_reminder_of_its_own(actor_system: A
             for pool_id in "pq":
                 state = (await system.state_at(Pool, pool_id, time_us=1 << 60)).state
                 parts = [part for part, known in state.reservations.items() if known.expires_at is not None]
-                assert sorted(part for slot in state.slots.values() for part in slot) == sorted(parts)
-                assert all(state.slots.values())
+                assert sorted(part for slot in state.ending.values() for part in slot) == sorted(parts)
+                assert all(state.ending.values())
                 unconfirmed.update(parts)
             assert await reminders(system) == unconfirmed
             await system.stop()

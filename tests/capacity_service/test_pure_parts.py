@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from actorkit.problems import Problem
 from actorkit.readmodel import View
 from actorkit.readmodel.reading.lww_map import LwwMap
-from examples.capacity_service.answers import PoolView
+from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.requests import (
     AvailabilityRequest,
@@ -316,13 +316,13 @@ T = datetime(2026, 1, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 
 
-def view(pool_id: str, remaining: int = 1, **attributes: Any) -> PoolView:
+def view(pool_id: str, remaining: int = 1, **attributes: Any) -> PoolEntry:
     defaults: dict[str, Any] = {"region": None, "starts_at": None, "ends_at": None, "labels": {}}
-    return PoolView(pool_id, capacity=remaining, remaining=remaining, version=1, **{**defaults, **attributes})
+    return PoolEntry(pool_id, capacity=remaining, remaining=remaining, version=1, **{**defaults, **attributes})
 
 
-def found(wanted: Filter, *pools: PoolView, limit: int = 1000) -> tuple[list[str], bool]:
-    values: LwwMap[PoolView] = LwwMap(indexed=Pool.availability.indexed)
+def found(wanted: Filter, *pools: PoolEntry, limit: int = 1000) -> tuple[list[str], bool]:
+    values: LwwMap[PoolEntry] = LwwMap(indexed=Pool.availability.indexed)
     for pool in pools:
         values.publish(pool.pool_id, 1, pool)
     page = wanted.select(View(values)).page(limit=limit)
@@ -350,7 +350,7 @@ def found(wanted: Filter, *pools: PoolView, limit: int = 1000) -> tuple[list[str
         (Filter(region="a", min_remaining=2), view("p", 1, region="a"), False),
     ],
 )
-def test_filters_are_anded_and_strict(wanted: Filter, pool: PoolView, matches: bool) -> None:
+def test_filters_are_anded_and_strict(wanted: Filter, pool: PoolEntry, matches: bool) -> None:
     assert found(wanted, pool) == ([pool.pool_id] if matches else [], False)
 
 
@@ -366,7 +366,7 @@ def test_unknown_ids_are_omitted() -> None:
 
 
 def test_a_question_about_300_pools_takes_well_below_a_millisecond() -> None:
-    values: LwwMap[PoolView] = LwwMap(indexed=Pool.availability.indexed)
+    values: LwwMap[PoolEntry] = LwwMap(indexed=Pool.availability.indexed)
     for number in range(300):
         values.publish(
             f"p{number:03}", 1, view(f"p{number:03}", number % 7, region=f"r{number % 3}", labels={"kind": "x"})

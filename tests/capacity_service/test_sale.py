@@ -192,9 +192,11 @@ async def test_a_request_for_an_open_pool_does_not_drop_its_own_closing_time(ser
     assert (await service.post("pools", passed)).problem == "invalid-request"
     assert (await describe(service))["closes_at"] == FUTURE
 
-    # A client that sends back what it has read opens the pool.
+    # Saving the same body again after that time does not open the pool.
     await service.pool(closes_at=PAST)
-    await service.post("pools", passed)
+    assert (await service.post("pools", passed)).problem == "invalid-request"
+    assert (await service.reserve()).problem == "pool-closed"
+    await service.pool(closed=False)
     assert (await service.reserve()).status == 200
 
 

@@ -65,13 +65,14 @@ class ProblemDetails(msgspec.Struct):
     moved_to: str | UnsetType = UNSET
     remaining: int | UnsetType = UNSET
     requested: int | UnsetType = UNSET
+    slot: str | UnsetType = UNSET
     version: int | UnsetType = UNSET
 
 
 _MEANINGS: Final = {
     "pool_id": "The pool's id.",
     "reservation_id": "The full id, as /rpc/reserve has returned it.",
-    "capacity": "The number of units. It is required for a new pool, and may fall below what is reserved.",
+    "capacity": "The number of units. A new pool needs this or `slots`. It may fall below what is reserved.",
     "add_capacity": "Units to add, or to take away if negative. Give this instead of `capacity`.",
     "if_version": "The version that the pool must have, or 0 if it must be new.",
     "closed": "A closed pool grants no units, and is left out of availability. `false` opens it again.",
@@ -81,6 +82,7 @@ _MEANINGS: Final = {
     "ends_at": "The end of the event or stay. It is only for searching, and does not end the sale. Null removes it.",
     "labels": "Names and values, for searching. They replace all earlier ones.",
     "quantity": "The number of units.",
+    "slots": "In a pool with slots: the ones to take, all or nothing. The reservation has its quantity in each.",
     "hold_s": "Makes this a hold, whose units are free again after so many seconds unless it is confirmed.",
     "only_unconfirmed": "Release nothing unless this is an unconfirmed hold.",
     "idempotency_key": "The key that /rpc/reserve takes in the header Idempotency-Key.",
@@ -98,11 +100,14 @@ _MEANINGS: Final = {
     "at_time": "Show the pool as it was at this time.",
     "Idempotency-Key": "A repeat with this key and body gets the first answer, and does nothing twice.",
     "X-Consistency-Token": "Stands for a write. Availability that is asked with this token shows that write.",
+    "PoolRequest.slots": "The capacity of each named slot, instead of `capacity`. Null takes a slot out of the sale.",
     "ReserveRequest.reservation_id": "Your own id within the pool, such as an order number. A repeat is a retry.",
     "ReleaseRequest.quantity": "The most units to release. Without it, all are released.",
     "ChangeRequest.quantity": "The new number of units.",
     "ChangeRequest.pool_id": "The pool to move to. The reservation gets a new id.",
     "ChangeRequest.hold_s": "The unconfirmed hold then ends so many seconds from now.",
+    "ChangeRequest.slots": "The slots from now on. A move to a pool with slots needs them.",
+    "AvailabilityRequest.slots": "Only pools that have all these slots, with `min_remaining` in each.",
     "AvailabilityRequest.region": "Only pools of this region.",
     "AvailabilityRequest.labels": "Only pools that have all these labels.",
     "ProblemDetails.type": "Ends with the problem's name, such as `/problems/insufficient-capacity`.",
@@ -115,6 +120,7 @@ _MEANINGS: Final = {
     "ProblemDetails.moved_to": "The id under which a moved reservation goes on.",
     "ProblemDetails.remaining": "Of `insufficient-capacity`: the free units.",
     "ProblemDetails.requested": "Of `insufficient-capacity`: the units that were needed.",
+    "ProblemDetails.slot": "Of `insufficient-capacity` and `slot-not-found`: the first such slot.",
     "ProblemDetails.version": "Of status 409: the pool's version.",
 }
 """The description of each parameter and member. An entry with the name of its schema comes first."""
@@ -122,7 +128,7 @@ _PROBLEMS: Final = {
     400: "invalid-request",
     401: "unauthenticated",
     403: "forbidden",
-    404: "pool-not-found or reservation-not-found",
+    404: "pool-not-found, slot-not-found or reservation-not-found",
     409: "insufficient-capacity, pool-closed, version-conflict, or reservation-conflict, -released or -expired",
     413: "request-too-large",
     415: "unsupported-media-type",

@@ -19,7 +19,7 @@ from aiohttp import web
 from actorkit import ActorSystem
 from actorkit.operations import is_local, members_of
 from actorkit.readmodel import Changes, View, between
-from examples.capacity_service.answers import PoolView
+from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.hints import node_token
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
@@ -82,12 +82,12 @@ class PageState:
         self._latest: list[str] = []
 
     @cached_property
-    def _view(self) -> View[PoolView]:
+    def _view(self) -> View[PoolEntry]:
         """The page also shows a view that is still loading, and says that it is incomplete."""
         return self._system.view(Pool.availability).partial()
 
     @cached_property
-    def _changes(self) -> Changes[PoolView]:
+    def _changes(self) -> Changes[PoolEntry]:
         """It is created for the first viewer, so a node without viewers does no work for the page."""
         return self._view.changes()
 
@@ -129,7 +129,7 @@ class PageState:
         self._shared = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
         self._shared_until_s = time.monotonic() + SHARED_S
 
-    async def _changed_last(self) -> list[PoolView]:
+    async def _changed_last(self) -> list[PoolEntry]:
         is_behind = True
         while is_behind:
             changes = self._changes.ready(CHANGES_AT_ONCE)

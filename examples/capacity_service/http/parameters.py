@@ -14,7 +14,7 @@ from examples.capacity_service.http.times import parse_time, restore_plus, to_us
 __all__ = ["check_names", "moment"]
 
 _is_version: Final = re.compile(r"(0|[1-9][0-9]{0,17})(\.0+)?").fullmatch
-_FILTERS: Final = ("pool_ids", "region", "starts_before", "ends_after", "labels", "min_remaining")
+_FILTERS: Final = ("pool_ids", "region", "starts_before", "ends_after", "labels", "min_remaining", "slots")
 _TAKEN: Final = {
     "/rpc/availability/changes": (*_FILTERS, "cursor"),
     "/rpc/pools/{pool_id}": ("at_version", "at_time"),
@@ -37,7 +37,7 @@ def check_names(request: web.Request, route: str) -> None:
             else:
                 remedy = "Leave it out."
             raise Problem(400, "invalid-request", f"This route has no query parameter {name!r:.80}. {remedy}")
-        if name != "pool_ids" and text != query[name]:
+        if name not in ("pool_ids", "slots") and text != query[name]:
             raise Problem(400, "invalid-request", f"The query parameter {name} has several values. Give it once.")
 
 

@@ -22,6 +22,7 @@ from examples.capacity_service.domain import (
     HOLD_MAX_S,
     LABELS_MAX,
     QUANTITY_MAX,
+    SLOTS_TAKEN_MAX,
     TEXT_MAX_CHARS,
     PoolChange,
 )
@@ -70,6 +71,9 @@ Text = Annotated[str, Meta(min_length=1, max_length=TEXT_MAX_CHARS)]
 Capacity = Annotated[int, Meta(ge=0, le=CAPACITY_MAX)]
 Quantity = Annotated[int, Meta(ge=1, le=QUANTITY_MAX)]
 Labels = Annotated[dict[Id, Text], Meta(max_length=LABELS_MAX)]
+SlotIds = Annotated[
+    tuple[Id, ...], Meta(min_length=1, max_length=SLOTS_TAKEN_MAX, extra_json_schema={"uniqueItems": True})
+]
 Limit = Annotated[int, Meta(ge=1, le=10_000)]
 HoldSeconds = Annotated[int, Meta(ge=1, le=HOLD_MAX_S)]
 AddedCapacity = Annotated[int, Meta(ge=-CAPACITY_MAX, le=CAPACITY_MAX)]
@@ -94,6 +98,7 @@ class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
     if_version: IfVersion | UnsetType = UNSET
     closed: bool | UnsetType = UNSET
     closes_at: Time | UnsetType | None = UNSET
+    slots: dict[Id, Capacity | None] | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if self.capacity is not UNSET and self.add_capacity is not UNSET:
@@ -111,6 +116,7 @@ class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
             ends_at=_time("ends_at", self.ends_at),
             labels=self.labels or {} if self.labels is not UNSET else UNSET,
             closes_at=_time("closes_at", self.closes_at),
+            slots=self.slots,
         )
 
 
@@ -121,9 +127,10 @@ class ReserveRequest(Struct, frozen=True, forbid_unknown_fields=True):
     quantity: Quantity = 1
     reservation_id: Id | UnsetType | None = UNSET
     hold_s: HoldSeconds | UnsetType = UNSET
+    slots: SlotIds | UnsetType = UNSET
 
     def arguments(self) -> tuple[int, str | None]:
-        """The arguments of ``Pool.reserve``."""
+        """The required arguments of ``Pool.reserve``."""
         return self.quantity, or_none(self.reservation_id)
 
 
@@ -160,15 +167,16 @@ class ConfirmRequest(_AboutReservation, frozen=True):
 
 
 class ChangeRequest(_AboutReservation, frozen=True):
-    """Gives a reservation another quantity or pool, or a hold another end. After a rejection it is unchanged."""
+    """Gives a reservation another quantity, pool or slots, or a hold another end. A rejection changes nothing."""
 
     quantity: Quantity | UnsetType = UNSET
     to_pool_id: Id | UnsetType = msgspec.field(default=UNSET, name="pool_id")
     hold_s: HoldSeconds | UnsetType = UNSET
+    slots: SlotIds | UnsetType = UNSET
 
     def __post_init__(self) -> None:
-        if self.quantity is UNSET and self.to_pool_id is UNSET and self.hold_s is UNSET:
-            raise ValueError("give at least one of quantity, pool_id and hold_s")
+        if self.quantity is UNSET and self.to_pool_id is UNSET and self.hold_s is UNSET and self.slots is UNSET:
+            raise ValueError("give at least one of quantity, pool_id, slots and hold_s")
 
 
 class ConfirmAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -178,14 +186,20 @@ class ConfirmAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReserveAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Reserves units of several pools, all or nothing. Each pool may appear once."""
+    """Reserves units of several pools, all or nothing. A pool without slots may appear once."""
 
     reservations: Annotated[list[ReserveRequest], Meta(min_length=1, max_length=ITEMS_MAX)]
 
     def __post_init__(self) -> None:
-        [(pool_id, times)] = Counter(each.pool_id for each in self.reservations).most_common(1)
-        if times > 1:
-            raise ValueError(f"pool {pool_id} appears {times} times: name it once, with the total quantity")
+        items = self.reservations
+        for pool_id, times in Counter(each.pool_id for each in items if not each.slots).items():
+            if times > 1:
+                raise ValueError(f"pool {pool_id} appears {times} times: name it once, with the total quantity")
+        # The second item would count as a retry of the first.
+        ids = Counter((each.pool_id, each.reservation_id) for each in items if each.reservation_id)
+        for (pool_id, id), times in ids.items():
+            if times > 1:
+                raise ValueError(f"the reservation_id {id} appears {times} times in pool {pool_id}: give each its own")
 
 
 class ReleaseAllRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -205,10 +219,13 @@ class AvailabilityRequest(Struct, frozen=True, forbid_unknown_fields=True):
     min_remaining: MinRemaining | None = 0
     limit: Limit | None = POOLS_PER_PAGE
     cursor: Cursor | UnsetType | None = UNSET
+    slots: SlotIds | UnsetType | None = UNSET
 
     def __post_init__(self) -> None:
         _time("starts_before", self.starts_before)
         _time("ends_after", self.ends_after)
+        if self.slots and len(set(self.slots)) < len(self.slots):
+            raise ValueError("a slot is named twice: name it once")
 
     def filter(self) -> Filter:
         starts_before = None
@@ -224,6 +241,7 @@ class AvailabilityRequest(Struct, frozen=True, forbid_unknown_fields=True):
             ends_after=ends_after,
             labels=tuple((or_none(self.labels) or {}).items()),
             min_remaining=self.min_remaining or 0,
+            slots=self.slots or (),
         )
 
 
@@ -278,11 +296,11 @@ def scoped_key(call: str, key: str) -> str:
 
 
 def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
-    """Read the filters of a stream. ``pool_ids`` are repeated or separated by commas, and ``labels`` is JSON."""
+    """Read the filters of a stream. Lists are repeated or separated by commas, and ``labels`` is JSON."""
     asked: dict[str, Any] = {name: query[name] for name in AvailabilityRequest.__struct_fields__ if name in query}
     asked.pop("cursor", None)  # A stream has no pages.
-    if "pool_ids" in asked:
-        asked["pool_ids"] = [id for name, ids in query.items() if name == "pool_ids" for id in ids.split(",")]
+    for listed in asked.keys() & {"pool_ids", "slots"}:
+        asked[listed] = [id for name, ids in query.items() if name == listed for id in ids.split(",")]
     for name in asked.keys() & {"starts_before", "ends_after"}:
         asked[name] = restore_plus(asked[name])
     try:

@@ -162,6 +162,7 @@ class Batch:
     def _begin(self, index: int, deadline_s: float) -> asyncio.Future[ReserveAnswer]:
         item = self._items[index]
         pool = self._pool(item.pool_id)
+        slots = item.slots or ()
         key = None
         if item.idempotency_key is not UNSET:
             key = scoped_key("reserve", item.idempotency_key)
@@ -169,10 +170,12 @@ class Batch:
             key = f"{self._request_key}:{self._numbers[index]}"
             if self._shares_key(index):
                 one_of = pool.reserve_one_of.options(idempotency_key=key, deadline_s=deadline_s)
-                return one_of.begin(self._covered[item.pool_id], *item.arguments(), or_none(item.hold_s))
+                return one_of.begin(self._covered[item.pool_id], *item.arguments(), or_none(item.hold_s), slots)
         if item.hold_s is UNSET:
-            return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s).begin(*item.arguments())
-        return pool.hold.options(idempotency_key=key, deadline_s=deadline_s).begin(*item.arguments(), item.hold_s)
+            return pool.reserve.options(idempotency_key=key, deadline_s=deadline_s).begin(*item.arguments(), slots)
+        return pool.hold.options(idempotency_key=key, deadline_s=deadline_s).begin(
+            *item.arguments(), item.hold_s, slots
+        )
 
     def _fail(self, index: int, error: Exception) -> None:
         item = self._items[index]

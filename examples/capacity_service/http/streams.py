@@ -14,13 +14,14 @@ from aiohttp import web
 from actorkit import ActorSystem
 from actorkit.errors import Overloaded
 from actorkit.readmodel import Change, Changes
-from examples.capacity_service.answers import PoolView
+from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.requests import parse_query
+from examples.capacity_service.views import Filter
 
 __all__ = ["STREAMS", "changes", "end_streams"]
 
-STREAMS: Final[web.AppKey[set[Changes[PoolView]]]] = web.AppKey("streams")
+STREAMS: Final[web.AppKey[set[Changes[PoolEntry]]]] = web.AppKey("streams")
 """The open streams."""
 STREAMS_MAX: Final = 200
 HEARTBEAT_S: Final = 15.0
@@ -51,7 +52,7 @@ async def changes(request: web.Request, system: ActorSystem, headers: dict[str, 
     try:
         await response.prepare(request)
         if request.method != "HEAD":
-            await _send(response, found, origin)
+            await _send(response, wanted, found, origin)
     except (ConnectionError, TimeoutError):
         # The client has gone, or takes nothing.
         if request.transport is not None:
@@ -69,11 +70,11 @@ async def end_streams(app: web.Application) -> None:
         stream.close()
 
 
-async def _send(response: web.StreamResponse, found: Changes[PoolView], origin: str) -> None:
+async def _send(response: web.StreamResponse, wanted: Filter, found: Changes[PoolEntry], origin: str) -> None:
     await response.write(_event("begin", {"resumed": found.resumed}))
     if not found.resumed:
         while found.position is None and (present := found.ready(AT_ONCE)):
-            await _write(response, _events(present))
+            await _write(response, _events(wanted, present))
         await response.write(_event("current", {}, f"{origin}/{found.position}"))
     while True:
         try:
@@ -84,7 +85,7 @@ async def _send(response: web.StreamResponse, found: Changes[PoolView], origin: 
         else:
             if not changed:
                 return
-            part = _events(changed, "" if found.position is None else f"{origin}/{found.position}")
+            part = _events(wanted, changed, "" if found.position is None else f"{origin}/{found.position}")
         await _write(response, part)
 
 
@@ -95,11 +96,12 @@ async def _write(response: web.StreamResponse, part: bytes) -> None:
     await asyncio.sleep(0)
 
 
-def _events(changed: list[Change[PoolView]], id: str = "") -> bytes:
+def _events(wanted: Filter, changed: list[Change[PoolEntry]], id: str = "") -> bytes:
     """Encode the changes. Only the last has the ``id``, because a client can resume only after all of them."""
     ids = [""] * (len(changed) - 1) + [id]
+    pools = wanted.answers(change.entry.value for change in changed if change.entry is not None)
     return b"".join(
-        _event("gone", {"pool_id": change.id}, id) if change.entry is None else _event("pool", change.entry.value, id)
+        _event("gone", {"pool_id": change.id}, id) if change.entry is None else _event("pool", next(pools), id)
         for change, id in zip(changed, ids, strict=True)
     )
 
