@@ -60,6 +60,8 @@ _PLAIN: Final[dict[type[inspect.Type], type[Any]]] = {
 }
 _EXACT: Final = (inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.StrType, inspect.BytesType)
 """Types for which an equality test is enough to show that encoding and decoding did not alter a value."""
+_TEXTS: Final = inspect.VarTupleType(inspect.StrType())
+"""``tuple[str, ...]``, the usual type of several ids. It is checked as cheaply as one text."""
 _FIXED: Final = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.Metadata),
     *(inspect.TupleType, inspect.VarTupleType, inspect.FrozenSetType),
@@ -356,7 +358,7 @@ def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
 
 def _is_exact(info: inspect.Type, *, models: bool = False) -> bool:
     parts = info.types if isinstance(info, inspect.UnionType) else (info,)
-    return all(isinstance(part, _EXACT) or (models and _is_exact_model(part)) for part in parts)
+    return all(isinstance(part, _EXACT) or part == _TEXTS or (models and _is_exact_model(part)) for part in parts)
 
 
 def _is_exact_model(info: inspect.Type) -> bool:
@@ -376,11 +378,16 @@ def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
 
 
 def _plain_classes(info: inspect.Type) -> frozenset[type[Any]]:
-    """Return the scalar classes whose instances are always valid for the type; none if the type has constraints."""
+    """Return the scalar classes whose instances are always valid for the type; none if the type has constraints.
+
+    ``tuple`` stands for ``_TEXTS``.
+    """
     if isinstance(info, inspect.UnionType):
         return frozenset[type[Any]]().union(*map(_plain_classes, info.types))
     if isinstance(info, inspect.EnumType):
         return frozenset((info.cls,))
+    if info == _TEXTS:
+        return frozenset((tuple,))
     known = _PLAIN.get(type(info))
     return frozenset() if known is None or info != type(info)() else frozenset((known,))
 
@@ -406,8 +413,18 @@ def are_plain(values: tuple[Any, ...], classes: Sequence[frozenset[type[Any]]]) 
         elif cls is bytes:
             if len(value) > _SMALL_MAX:
                 return False
+        elif cls is tuple:
+            if value and not _are_plain_texts(value):
+                return False
         elif (cls in DATETIME or cls is time) and (
             value.fold or (value.tzinfo is not None and value.tzinfo is not UTC)
         ):
             return False
     return True
+
+
+def _are_plain_texts(values: tuple[Any, ...]) -> bool:
+    if {*map(type, values)} != {str}:
+        return False
+    text = "".join(values)
+    return len(text) + len(values) <= _SMALL_MAX and text.isascii()

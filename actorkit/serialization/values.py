@@ -288,6 +288,8 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     cls: Any = value.__class__
     if cls in OWN_CANONICAL:
         return value
+    if cls is tuple and {*map(type, value)} <= OWN_CANONICAL:
+        return [*value]
     if cls is float:
         return int(value) if value.is_integer() and abs(value) < _INT_MAX else value
     if cls is Decimal:

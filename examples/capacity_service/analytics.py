@@ -10,7 +10,7 @@ import asyncio
 import glob
 import os
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import date, datetime
 from pathlib import Path
@@ -97,6 +97,10 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
         self.day, self.time, self.command = cause.time.date(), cause.time, cause.by
 
 
+def _slots_of(event: Any) -> Iterable[str]:
+    return event.slots or ()
+
+
 class SlotStates(Table, name="slot_state", entity=Pool):
     """One row for each slot, with its present figures. A slot that was taken out of the sale keeps its row."""
 
@@ -106,14 +110,7 @@ class SlotStates(Table, name="slot_state", entity=Pool):
     reserved: int = 0
     on_sale: bool = False
 
-    @on(
-        PoolCreatedWithSlots,
-        PoolChanged,
-        PoolClosed,
-        PoolOpened,
-        each=lambda event: event.slots or (),
-        child=lambda slot: slot,
-    )
+    @on(PoolCreatedWithSlots, PoolChanged, PoolClosed, PoolOpened, each=_slots_of, child=lambda slot: slot)
     def changed(self, event: Changed, slot: str) -> None:
         assert event.slots is not UNSET
         capacity = event.slots[slot]
@@ -121,11 +118,11 @@ class SlotStates(Table, name="slot_state", entity=Pool):
         if capacity is not None:
             self.capacity = capacity
 
-    @on(Reserved, Held, each=lambda event: event.slots or (), child=lambda slot: slot)
+    @on(Reserved, Held, each=_slots_of, child=lambda slot: slot)
     def granted(self, event: Reserved | Held, slot: str) -> None:
         self.reserved += event.quantity
 
-    @on(Released, Expired, each=lambda event: event.slots or (), child=lambda slot: slot)
+    @on(Released, Expired, each=_slots_of, child=lambda slot: slot)
     def freed(self, event: Released | Expired, slot: str) -> None:
         self.reserved -= event.quantity
 
@@ -135,7 +132,7 @@ class SlotStates(Table, name="slot_state", entity=Pool):
         self.reserved += event.differences[slot]
 
 
-TABLES = [PoolStates, SlotStates]
+TABLES: list[type[Table]] = [PoolStates, SlotStates]
 
 
 def _storable(text: str | None) -> str | None:

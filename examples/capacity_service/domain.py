@@ -13,7 +13,6 @@ reservation is remembered beyond that time, because the booking goes on.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal, TypeVar
 
@@ -101,6 +100,8 @@ _TICKS_SEARCHED_MAX: Final = 100
 """Bounds the search for those holds after a long outage."""
 _MOVES_MAX: Final = 1_000_000
 """A pool remembers the successors of this many reservations."""
+_WHOLE_POOL: Final = ("",)
+"""Stands for the one capacity of a pool without slots."""
 
 Slots = tuple[str, ...]
 
@@ -698,7 +699,7 @@ def reserve(
         _check_active(state, part, now)
         _check_same(state, known, quantity, slots)
         return None
-    _check_room(state, dict.fromkeys(slots, quantity) if slots else {None: quantity}, now)
+    _check_room(state, dict.fromkeys(slots or _WHOLE_POOL, quantity), now)
     if _is_full(state, reservations_max, forget_before_us):
         raise PoolTooLarge(f"the pool remembers {reservations_max} reservations already")
     if expires_at is None:
@@ -773,7 +774,7 @@ def resize(
     slots = slots or known.slots
     event = Resized(part, terms.quantity - known.held)
     differences = _differences(known, slots, terms.quantity)
-    wanted = differences or {None: event.difference}
+    wanted = differences or dict.fromkeys(_WHOLE_POOL, event.difference)
     if additional := {slot: units for slot, units in wanted.items() if units > 0}:
         _check_room(state, additional, now)
     if terms.expires_at is not None and terms.expires_at != known.expires_at:
@@ -899,23 +900,23 @@ def _check_slots(state: PoolState, slots: Slots) -> None:
         raise InvalidChange("a slot is named twice: name it once, and raise the quantity")
 
 
-def _check_room(state: PoolState, wanted: Mapping[str, int] | Mapping[None, int], now: datetime | None) -> None:
-    """Check the additional units in each slot. The key ``None`` stands for a pool without slots."""
+def _check_room(state: PoolState, wanted: dict[str, int], now: datetime | None) -> None:
+    """Check the additional units in each slot."""
     for slot in wanted:
-        if slot is not None and slot not in state.slot_capacity:
+        if state.has_slots and slot not in state.slot_capacity:
             raise SlotNotFound(f"this pool has no slot {slot:.128} on sale", slot=slot[:128])
     # Most pools have no closing time, and this spares each of their reservations two calls.
     if state.closed or (state.closes_at is not None and is_closed(state, now)):
         raise PoolIsClosed("the pool is closed", version=state.version)
     for slot, units in wanted.items():
-        remaining = state.capacity - state.reserved if slot is None else state.slot_remaining[slot]
+        remaining = state.slot_remaining[slot] if slot else state.capacity - state.reserved
         if units > remaining:
             raise _too_few(state, slot, max(0, remaining), units)
 
 
-def _too_few(state: PoolState, slot: str | None, remaining: int, units: int) -> Rejected:
+def _too_few(state: PoolState, slot: str, remaining: int, units: int) -> Rejected:
     details: dict[str, Any] = {"remaining": remaining, "requested": units, "version": state.version}
-    if slot is None:
+    if not slot:
         return InsufficientCapacity(f"{remaining} remain, {units} were requested", **details)
     return InsufficientCapacity(f"{remaining} remain in the slot {slot}, {units} were requested", slot=slot, **details)
 

@@ -212,7 +212,7 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     def availability(self) -> PoolEntry | None:
         """Return the pool's entry in the view that every node keeps. A closed pool has none."""
         state = self.state
-        if not state.exists or state.closed:
+        if not state.version or state.closed:
             return None
         packed: bytes | UnsetType = UNSET
         if state.has_slots:

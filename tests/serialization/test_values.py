@@ -480,3 +480,13 @@ def test_a_pydantic_1_model_is_refused_with_the_way_out() -> None:
 
     with pytest.raises(DeclarationError, match=r"Order .*Pydantic 1"):
         Encoding(Order, "it cannot be stored")
+
+
+@pytest.mark.parametrize("ids", [("a", 1), ("a", None), ("a", Color.RED), ("\ud800",), ("x" * 600_000,) * 2])
+def test_a_tuple_of_ids_is_checked_like_any_other_argument(ids):
+    def take(self, ids: tuple[str, ...]) -> None: ...
+
+    signature = Signature("Hotel", take, {})
+    assert signature.bind((("a", "é"),), {}) == (("a", "é"),)
+    with pytest.raises(TypeError):
+        signature.bind((ids,), {})
