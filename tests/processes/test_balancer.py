@@ -4,6 +4,7 @@ import asyncio
 import csv
 import os
 import signal
+import socket
 import sys
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -231,8 +232,8 @@ async def test_the_capacity_service_gets_each_request_at_its_owner(tmp_path):
 
 
 @asynccontextmanager
-async def one_connection(kind, directory):
-    """Yield a function that posts on one connection, and the requests that a stand-in for the nodes has received."""
+async def stand_in(kind, directory, **options):
+    """Yield HAProxy's URL, and the requests that a stand-in for the nodes has received."""
     received = []
 
     async def node(request):
@@ -242,12 +243,6 @@ async def one_connection(kind, directory):
             request.transport.close()
         return web.Response()
 
-    def post(path):
-        connection.request("POST", path, b"{}")
-        answer = connection.getresponse()
-        answer.read()
-        return answer
-
     async with AsyncExitStack() as stack:
         runner = web.ServerRunner(web.Server(node))
         await runner.setup()
@@ -255,9 +250,22 @@ async def one_connection(kind, directory):
         ports = dict.fromkeys(kind.ports, reserved_port(stack))
         await web.TCPSite(runner, "127.0.0.1", ports[8081]).start()
         ports[kind.ports[0]] = reserved_port(stack)
-        url = await stack.enter_async_context(haproxy(directory, kind.part, ports))
-        connection = stack.enter_context(closing(HTTPConnection(url.removeprefix("http://"))))
-        yield lambda path: asyncio.to_thread(post, path), received
+        yield await stack.enter_async_context(haproxy(directory, kind.part, ports, **options)), received
+
+
+@asynccontextmanager
+async def one_connection(kind, directory):
+    """Yield a function that posts on one connection, and the requests that the nodes have received."""
+
+    def post(path, headers):
+        connection.request("POST", path, b"{}", dict(headers))
+        answer = connection.getresponse()
+        answer.read()
+        return answer
+
+    async with stand_in(kind, directory) as (url, received):
+        with closing(HTTPConnection(url.removeprefix("http://"))) as connection:
+            yield lambda path, headers=(): asyncio.to_thread(post, path, headers), received
 
 
 @pytest.mark.parametrize("kind", [Store, Service])
@@ -269,10 +277,70 @@ async def test_a_client_gets_status_502_if_a_node_dies_before_it_answers(kind, t
     assert [request.path for request in received] == ["/live", "/die"]
 
 
-async def test_a_node_learns_the_address_of_the_client(tmp_path):
-    async with one_connection(Store, tmp_path) as (post, received):
-        await post("/live")
-    assert received[0].headers["X-Forwarded-For"] == "127.0.0.1"
+@pytest.mark.parametrize(("kind", "expected"), [(Store, [("x-forwarded-for", "127.0.0.1")]), (Service, [])])
+async def test_a_node_learns_the_address_of_the_client_only_from_haproxy(kind, expected, tmp_path):
+    claimed = {
+        "X-Forwarded-For": "claimed",
+        "x-forwarded-for": "claimed",
+        "X-FORWARDED-PROTO": "https",
+        "X-Forwarded-Host": "claimed",
+        "Forwarded": "for=claimed",
+    }
+    async with one_connection(kind, tmp_path) as (post, received):
+        await post("/live", claimed)
+    headers = [(name.lower(), value) for name, value in received[0].headers.items()]
+    assert [(name, value) for name, value in headers if "forwarded" in name] == expected
+
+
+@pytest.mark.parametrize("kind", [Store, Service])
+async def test_all_clients_are_answered_although_they_exceed_the_limits_and_keep_their_connections(kind, tmp_path):
+    """HAProxy takes 40 clients here, and 90 connections in all."""
+    async with stand_in(kind, tmp_path, shrink=100) as (url, received), AsyncExitStack() as stack:
+        clients = []
+        for _ in range(120):
+            reader, writer = await asyncio.open_connection(*url.removeprefix("http://").split(":"))
+            stack.callback(writer.close)
+            clients.append((reader, writer))
+        for _, writer in clients:
+            writer.write(b"POST /live HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}")
+        async with asyncio.timeout(30):  # An idle connection would be closed only after 75 s.
+            statuses = [await reader.readline() for reader, _ in clients]
+    assert statuses == [b"HTTP/1.1 200 OK\r\n"] * 120
+    assert len(received) == 120
+
+
+async def test_a_failed_reload_leaves_haproxy_running_and_a_later_one_works(tmp_path):
+    file = tmp_path / "haproxy.cfg"
+    log = tmp_path / "haproxy.log"
+
+    async def reload(outcome):
+        logged = len(log.read_text())
+
+        async def has_begun():
+            if "Reloading" in log.read_text()[logged:]:
+                return True
+            os.kill(int((tmp_path / "haproxy.pid").read_text()), signal.SIGUSR2)  # HAProxy ignores it while it starts.
+            return False
+
+        await until(has_begun)
+        await until(lambda: outcome in log.read_text()[logged:])
+
+    async def answers():
+        try:
+            async with aiohttp.ClientSession() as session, session.post(f"{url}/live") as answer:
+                return answer.status == 200
+        except aiohttp.ClientConnectorError:
+            return False  # HAProxy pauses its listeners while it tries to bind.
+
+    async with stand_in(Store, tmp_path) as (url, _):
+        await until(lambda: "Loading success" in log.read_text())
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            added = f"listen added\n    bind 127.0.0.1:{taken.getsockname()[1]}\n"
+            file.write_text(file.read_text() + added)
+            await reload("Loading failure")
+            await until(answers)
+        await reload("Loading success")
+        await until(answers)
 
 
 async def test_a_reload_closes_a_connection_only_after_an_answer(tmp_path):

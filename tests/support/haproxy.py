@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import secrets
 import socket
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -29,25 +28,30 @@ def reserved_port(stack):
     return reserved.getsockname()[1]
 
 
-def configuration(part, ports):
-    """Return the defaults and one part. ``ports`` maps every port that the part names to one of the test's."""
-    sections = re.split(r"^(?=defaults|backend|listen)", CONFIGURATION.read_text(), flags=re.MULTILINE)
-    kept = ("defaults", f"backend {PARTS[part]}", f"listen {part}")
+def configuration(part, ports, shrink):
+    """Return the shared sections and one part, with its limits on connections divided by ``shrink``.
+
+    ``ports`` maps every port that the part names to one of the test's.
+    """
+    sections = re.split(r"^(?=global|defaults|backend|listen)", CONFIGURATION.read_text(), flags=re.MULTILINE)
+    kept = ("global", "defaults", f"backend {PARTS[part]}", f"listen {part}")
     text = "".join(section for section in sections if section.startswith(kept))
-    text = text.replace("abns@", f"abns@{secrets.token_hex(8)}_")
+    text = re.sub(r"(maxconn|CLIENTS_MAX) (\d+)", lambda found: f"{found[1]} {int(found[2]) // shrink}", text)
     return re.sub(r"(127\.0\.0\.1:| port )(\d+)", lambda found: f"{found[1]}{ports[int(found[2])]}", text) + COPIES
 
 
 @asynccontextmanager
-async def haproxy(directory, part, ports):
-    program = required("haproxy")
+async def haproxy(directory, part, ports, shrink=20):
+    """Yield HAProxy's URL. With the default of ``shrink``, it takes 200 clients and needs under 1,024 open files."""
     file = directory / "haproxy.cfg"
-    file.write_text(configuration(part, ports))
-    started = await asyncio.create_subprocess_exec(program, "-W", "-db", "-f", file, "-p", directory / "haproxy.pid")
+    file.write_text(configuration(part, ports, shrink))
+    command = [required("haproxy"), "-W", "-db", "-f", file, "-p", directory / "haproxy.pid"]
+    with (directory / "haproxy.log").open("w") as log:
+        started = await asyncio.create_subprocess_exec(*command, cwd=directory, stderr=log)
     port = int(re.search(r"bind 127\.0\.0\.1:(\d+)", file.read_text())[1])
 
     def listens():
-        assert started.returncode is None
+        assert started.returncode is None, (directory / "haproxy.log").read_text()
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
