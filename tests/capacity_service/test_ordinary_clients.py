@@ -137,7 +137,7 @@ async def test_each_role_reaches_only_its_routes(tmp_path):
         assert await forbidden("admin") == set()
         assert await forbidden("front") == {"/rpc/pools", "/rpc/pools/{pool_id}/reservations"}
         allowed = {path for _, path in routes} - await forbidden("search")
-        reads = {"/rpc/availability", "/rpc/availability/changes", "/rpc/pools/{pool_id}"}
+        reads = {"/rpc/availability", "/rpc/availability/changes", "/rpc/pools/{pool_id}", "/page/state"}
         assert allowed == reads | {"/health/live", "/health/ready"}
 
 

@@ -13,25 +13,17 @@ from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
 from examples.capacity_service.process.settings import Address
+from tests.capacity_service.browser import INSTRUMENTS, LAPTOP, LOSE_REPLIES, PHONE, TOKEN, click, open_page, press
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
-from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PATIENCE_S, PHONE, chromium, screenshots
+from tests.console.kit import LAYOUT_FAULTS, PATIENCE_S, chromium, screenshots
 from tests.support.haproxy import haproxy, reserved_port
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 MARKUP = "<img src=x onerror=window.pwned=1>"
-TOKEN = "the-visitors-token"
-# Messages stay, however slow the machine is. ``window.tamper`` stands for the network: it gets each request's URL, and
-# a function that sends the request.
-INSTRUMENTS = """
-const [setTimer, send] = [setTimeout, fetch];
-window.setTimeout = (call, ms, ...rest) => ms < 10_000 && setTimer(call, ms, ...rest);
-window.fetch = (url, init) =>
-    window.tamper?.(new URL(url, location).href, () => send(url, init), init) ?? send(url, init);
-"""
 # The page names the interpreter by its full path, which does not belong in the README's picture.
 SHORTEN_INTERPRETER = """path => { window.tamper = async (url, send) => {
     const response = await send();
@@ -40,9 +32,6 @@ SHORTEN_INTERPRETER = """path => { window.tamper = async (url, send) => {
 SHOW_DISK_AS_MARKUP = """markup => { window.tamper = async (url, send) => {
     const response = await send();
     return new Response((await response.text()).replaceAll('"disk"', `"${markup}"`), response);
-}}"""
-LOSE_REPLIES = """start => { window.tamper = (url, send) => {
-    if (url.startsWith(start)) return send().then(() => Promise.reject(new TypeError()));
 }}"""
 HANG = """start => { window.tamper = (url, send, { signal }) => {
     if (url.startsWith(start)) return new Promise((_, reject) => signal.addEventListener("abort", reject));
@@ -75,28 +64,6 @@ LEAVE_AND_RETURN = """() => {
 }"""
 
 
-async def open_page(browser, url):
-    """Return a page, and the list that collects its script errors, policy violations and improper requests."""
-    page = await browser.new_page(viewport=LAPTOP)
-    page.set_default_timeout(PATIENCE_S * 1000)
-    faults = []
-
-    def check(request):
-        if TOKEN in request.url or not request.url.startswith("http://127.0.0.1:"):
-            faults.append(request.url)
-
-    page.on("pageerror", lambda error: faults.append(str(error)))
-    page.on("console", lambda line: "Content Security Policy" in line.text and faults.append(line.text))
-    page.on("request", check)
-    await page.add_init_script(INSTRUMENTS)
-    await page.goto(url)
-    return page, faults
-
-
-async def press(page, name):
-    await page.get_by_role("button", name=name).press("Enter")
-
-
 async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop(tmp_path):
     (tmp_path / "tokens").write_text(TOKEN)
     port = three_free_ports()
@@ -118,7 +85,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
 
         await page.get_by_label("Id", exact=True).fill(MARKUP)
         await press(page, "Save pool")
-        await expect(message).to_contain_text(f"Cannot save {MARKUP}")
+        await expect(page.locator("#create input:invalid")).to_have_value(MARKUP)
         await page.get_by_label("Id", exact=True).fill("gpu")
         await page.get_by_label("Labels").fill(f"note={MARKUP}, floor=2")
         await press(page, "Save pool")
@@ -171,6 +138,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
             await press(page, "Release 5 units of gpu")
             await expect(gpu).to_contain_text("7 of 8")
             await expect(page.locator("#connection")).to_have_text("Live from n2")
+            await expect(page.get_by_role("link", name="API")).to_have_attribute("href", f"{n2.base}/openapi.json")
         assert set(authorizations) == {None}
 
         await second.aclose()
@@ -187,7 +155,7 @@ async def test_the_page_works_behind_haproxy(tmp_path):
         ports[8001] = reserved_port(stack)
         url = await stack.enter_async_context(haproxy(tmp_path, "capacity_service", ports))
         page, faults = await open_page(browser, url)
-        await page.get_by_role("button", name="Reserve gpu").click()
+        await click(page, "Reserve gpu")
         await expect(page.locator("#pools")).to_contain_text("7 of 8")
         assert faults == []
 
@@ -202,7 +170,7 @@ async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_th
             reserve = page.get_by_role("button", name="Reserve gpu")
 
             # The reply comes between the two clicks of a double click.
-            await reserve.click()
+            await click(page, "Reserve gpu")
             await expect(held).to_have_count(1)
             await reserve.dispatch_event("click", {"detail": 2})
 
@@ -241,7 +209,7 @@ async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_o
             await page.get_by_label("Units to reserve").fill(str(units))
             await page.get_by_label("Seconds to hold").fill(str(seconds))
             await press(page, "Hold gpu")
-            row = page.locator("#held li", has_text=f"{units} units")
+            row = page.locator("#held li, #open li").filter(has_text=f"{units} units")
             await expect(row).to_be_visible()
             return row
 
@@ -304,21 +272,19 @@ async def test_a_visitor_holds_extends_and_confirms_among_pools_with_real_names(
         await page.get_by_label("Seconds to hold").fill("600")
         for day in (1, 2, 10):
             name = f"seaside-hotel:double:2030-08-{day:02}"
-            await page.get_by_role("button", name=f"Hold {name}").click()
+            await click(page, f"Hold {name}")
             await expect(page.get_by_role("button", name=f"Confirm 1 unit of {name}")).to_be_in_viewport(ratio=0.99)
             await page.screenshot(path=tmp_path / f"hold-{day}.png")
         assert await page.evaluate(LAYOUT_FAULTS) == []
 
-        row = page.locator("#held li").last
-        await row.get_by_role("button", name="Extend").click()
+        row = page.locator("#held li, #open li").filter(has_text=name)
+        await click(page, f"Extend 1 unit of {name}")
         await expect(row.get_by_role("timer")).to_contain_text("1,1")
-        await row.get_by_role("button", name="Confirm").click()
+        await click(page, f"Confirm 1 unit of {name}")
         await expect(row.locator(".badge")).to_have_text("confirmed")
         id = await row.locator(".reference").inner_text()
         assert (await service.get(f"/rpc/reservations/{id}")).body["confirmed"]
         assert faults == []
-        await page.get_by_role("link", name="API").click()
-        await expect(page.locator("body")).to_contain_text("list_reservations")
 
 
 @pytest.mark.heavy

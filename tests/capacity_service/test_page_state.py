@@ -6,7 +6,7 @@ from unittest import mock
 import aiohttp
 import pytest
 
-from examples.capacity_service.http import page
+from examples.capacity_service.http import page, page_search
 from examples.capacity_service.http.page_access import page_pass
 from tests.capacity_service.service import serving, settings
 
@@ -36,12 +36,12 @@ async def test_the_state_is_one_page_of_pools_with_the_totals_of_all(service, se
         await service.pool(name, 5)
     await service.reserve("p11", 2)
 
-    first = await state_of(session, service, prefix="p")
+    first = await state_of(session, service, search="p")
     assert ids(first) == names[:10]
     assert first["matching"] == 12
     assert first["owners"] == ["n1"] * 4
     assert first["totals"].items() >= {"pools": 13, "capacity": 65, "remaining": 63, "events": 14}.items()
-    second = await state_of(session, service, prefix="p", cursor=first["next"])
+    second = await state_of(session, service, search="p", cursor=first["next"])
     assert ids(second) == names[10:]
     assert second["next"] is None
     async with session.get(f"{service.base}/page/state?cursor=x") as response:
@@ -116,4 +116,54 @@ async def test_only_a_viewer_on_this_machine_gets_the_full_path_of_the_command(t
     async with serving(settings(tmp_path, program="/clone/.venv/bin/actorkit demo")) as service:
         assert (await state_of(session, service))["program"] == "/clone/.venv/bin/actorkit demo"
     request = mock.Mock(app={page.PROGRAM: "/clone/.venv/bin/actorkit demo"}, host="localhost:8080", remote="192.0.2.1")
-    assert page._program(request) == "actorkit demo"
+    assert page._replay(request, None) == {"program": "actorkit demo"}
+
+
+async def test_the_state_names_the_role_and_only_the_strongest_gets_paths(tmp_path):
+    file = tmp_path / "tokens"
+    file.write_text("office\nshop sell\nsearch read\n")
+    async with serving(settings(tmp_path, http_tokens=file)) as service:
+        for token, role, shown in (
+            ("office", "", file),
+            ("shop", "sell", "tokens.txt"),
+            ("search", "read", "tokens.txt"),
+        ):
+            async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as session:
+                state = await state_of(session, service)
+            assert state["role"] == role
+            assert state["tokens_file"] == str(shown)
+
+
+async def test_a_search_finds_ids_regions_labels_and_dates(service, session):
+    august = {"starts_at": "2030-08-01T15:00:00Z", "ends_at": "2030-08-05T11:00:00Z"}
+    await service.pool("Seaside:double", region="Algarve", **august)
+    await service.pool("city:double:2030-08-03", region="Zürich", labels={"view": "lake"})
+    await service.pool("gpu", starts_at="2031-01-01T00:00:00Z")
+    for search, expected in {
+        "double": ["Seaside:double", "city:double:2030-08-03"],
+        "seaside": ["Seaside:double"],
+        "ZÜR": ["city:double:2030-08-03"],
+        " double  algarve ": ["Seaside:double"],
+        "view=lake": ["city:double:2030-08-03"],
+        "2030-08-03": ["Seaside:double", "city:double:2030-08-03"],
+        "2030-08-06": [],
+        "2031": ["gpu"],
+        "2031-01-01": ["gpu"],
+        "gpu lake": [],
+    }.items():
+        state = await state_of(session, service, search=search)
+        assert ids(state) == expected, search
+        assert state["matching"] == len(expected)
+
+
+async def test_a_slow_search_is_kept_and_shows_present_numbers(service, session, monkeypatch):
+    monkeypatch.setattr(page_search, "KEPT_FACTOR", 1e12)
+    for name in ("p1", "p2"):
+        await service.pool(name, 5)
+    await state_of(session, service, search="p")
+    await service.reserve("p1")
+    await service.pool("p2", closed=True)
+    await service.pool("p3")
+    state = await state_of(session, service, search="p")
+    assert ids(state) == ["p1"]
+    assert state["pools"][0]["pool"]["remaining"] == 4

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import shlex
 import time
 from functools import cached_property
 from importlib.resources import files
@@ -15,18 +16,20 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET
 
 from actorkit import ActorSystem
 from actorkit.operations import is_local, members_of
-from actorkit.readmodel import Changes, View, between
-from examples.capacity_service.answers import PoolEntry
+from actorkit.readmodel import Changes, View
+from examples.capacity_service.answers import PoolEntry, PoolView
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.hints import node_token
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
+from examples.capacity_service.http.page_search import Searches
+from examples.capacity_service.http.tokens import BearerTokens
 
-__all__ = ["FILES", "PROGRAM", "PageState", "serve_file"]
+__all__ = ["FILES", "PROGRAM", "TOKENS_FILE", "PageState", "serve_file"]
 
-ROWS: Final = 10
 MAPPED_POOLS: Final = 240
 LATEST_POOLS: Final = 5
 CHANGES_AT_ONCE: Final = 500
@@ -34,13 +37,13 @@ SHARED_S: Final = 0.25
 SUMS: Final = {"capacity": "capacity", "remaining": "remaining", "events": "version"}
 PROGRAM: Final = web.AppKey("program", str)
 """The command that runs the service in any terminal of this machine."""
+TOKENS_FILE: Final = web.AppKey("tokens_file", Path)
 
 _OWN: Final = Path(__file__).parent / "static"
 _CONSOLE: Final = files("actorkit.console") / "static"
 FILES: Final = {
     "/": ((_OWN / "index.html").read_bytes(), "text/html"),
-    "/page/page.js": ((_OWN / "page.js").read_bytes(), "text/javascript"),
-    "/page/nodes.js": ((_OWN / "nodes.js").read_bytes(), "text/javascript"),
+    **{f"/page/{file.name}": (file.read_bytes(), "text/javascript") for file in _OWN.glob("*.js")},
     "/page/page.css": ((_OWN / "page.css").read_bytes(), "text/css"),
     "/page/console.css": ((_CONSOLE / "console.css").read_bytes(), "text/css"),
     "/page/logo.svg": ((_CONSOLE / "logo.svg").read_bytes(), "image/svg+xml"),
@@ -58,11 +61,18 @@ async def serve_file(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=media_type, charset="utf-8", headers=headers)
 
 
-def _program(request: web.Request) -> str:
-    """Return the command for the viewer's terminal. This machine's paths are of no use to a viewer elsewhere."""
-    if PROGRAM in request.app and is_local(request.host) and is_local(_bracketed(request.remote or "")):
-        return request.app[PROGRAM]
-    return "actorkit demo"
+def _replay(request: web.Request, role: str | None) -> dict[str, str]:
+    """Return the parts of the replay's command. Only a viewer who can run it on this machine gets the paths."""
+    app = request.app
+    is_here = not role and is_local(request.host) and is_local(_bracketed(request.remote or ""))
+    parts = {"program": "actorkit demo"}
+    if is_here and PROGRAM in app:
+        parts["program"] = app[PROGRAM]
+    if role is not None:
+        parts["tokens_file"] = "tokens.txt"
+    if is_here and TOKENS_FILE in app:
+        parts["tokens_file"] = shlex.quote(str(app[TOKENS_FILE]))
+    return parts
 
 
 def _bracketed(host: str) -> str:
@@ -74,7 +84,8 @@ def _bracketed(host: str) -> str:
 class PageState:
     """Answers ``GET /page/state`` from this node's memory. Only the page may rely on its format."""
 
-    def __init__(self, system: ActorSystem) -> None:
+    def __init__(self, system: ActorSystem, tokens: BearerTokens | None) -> None:
+        self._tokens = tokens
         self._system = system
         self._shared: dict[str, msgspec.Raw] = {}
         self._shared_until_s = -math.inf
@@ -91,21 +102,28 @@ class PageState:
         """It is created for the first viewer, so a node without viewers does no work for the page."""
         return self._view.changes()
 
+    @cached_property
+    def _searches(self) -> Searches:
+        return Searches(self._view)
+
     async def serve(self, request: web.Request) -> web.Response:
-        """Return the shared parts, and one page of the pools whose ids start with ``prefix``."""
+        """Return the shared parts, and one page of the pools that match ``search``."""
         async with self._computing:
             if time.monotonic() >= self._shared_until_s:
                 await self._compute_shared()
-        prefix = request.query.get("prefix", "")
-        pools = self._view.select(pool_id=between(prefix, prefix + "\U0010ffff"))
-        page = pools.page("pool_id", limit=ROWS, cursor=request.query.get("cursor") or None)
+        found = await self._searches.find(request.query.get("search", ""), request.query.get("cursor") or None)
+        entries = self._view.items()
+        role = None
+        if self._tokens is not None:
+            role = self._tokens.role(request.headers.get("Authorization", ""))
         state = {
             "node": self._system.node.name,
             "age_s": self._system.read_model_age_s,  # infinity becomes null
-            "pools": [{"pool": entry.value, "owner": self._owner(id)} for id, entry in page.entries.items()],
-            "matching": pools.count(),
-            "next": page.next,
-            "program": _program(request),
+            "role": role,
+            "pools": [self._row(entries[id].value) for id in found.ids if id in entries],
+            "matching": found.matching,
+            "next": found.next,
+            **_replay(request, role),
             **self._shared,
         }
         headers = {"Cache-Control": "no-store"}
@@ -129,7 +147,7 @@ class PageState:
         self._shared = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
         self._shared_until_s = time.monotonic() + SHARED_S
 
-    async def _changed_last(self) -> list[PoolEntry]:
+    async def _changed_last(self) -> list[PoolView]:
         is_behind = True
         while is_behind:
             changes = self._changes.ready(CHANGES_AT_ONCE)
@@ -138,7 +156,10 @@ class PageState:
             is_behind = len(changes) == CHANGES_AT_ONCE
             await asyncio.sleep(0)
         entries = self._view.items()
-        return [entries[id].value for id in self._latest if id in entries]
+        return [entries[id].value.answer() for id in self._latest if id in entries]
+
+    def _row(self, pool: PoolEntry) -> object:
+        return {"pool": pool.answer(), "owner": self._owner(pool.pool_id), "has_slots": pool.packed_slots is not UNSET}
 
     def _owner(self, pool_id: str) -> str | None:
         owner = self._system.owner_of(Pool, pool_id)

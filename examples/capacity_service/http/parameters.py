@@ -19,7 +19,7 @@ _TAKEN: Final = {
     "/rpc/availability/changes": (*_FILTERS, "cursor"),
     "/rpc/pools/{pool_id}": ("at_version", "at_time"),
     "/rpc/pools/{pool_id}/reservations": ("status", "limit", "cursor"),
-    "/page/state": ("prefix", "cursor"),
+    "/page/state": ("search", "cursor"),
 }
 """The parameters of each route. The other routes take none."""
 

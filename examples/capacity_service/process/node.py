@@ -20,7 +20,7 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.http import Listener
 from actorkit.operations import is_local
 from examples.capacity_service.entity import Pool, PoolSettings
-from examples.capacity_service.http.page import PROGRAM
+from examples.capacity_service.http.page import PROGRAM, TOKENS_FILE
 from examples.capacity_service.http.routes import Stage, application
 from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.process.settings import Address, NodeSettings
@@ -58,6 +58,8 @@ class Node:
             stage=lambda: self.stage,
         )
         app[PROGRAM] = settings.program
+        if settings.http_tokens is not None:
+            app[TOKENS_FILE] = settings.http_tokens.absolute()
         # A request that outlasts its deadline is a defect, so the shutdown cancels it.
         self._runner = web.AppRunner(
             app,

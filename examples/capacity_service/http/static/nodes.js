@@ -40,6 +40,7 @@ export function learn(state) {
   targets = [home, ...others.map(target)];
 }
 
+export const currentUrl = () => current.url;
 export const urls = () => targets.map((target) => target.url.slice(0, -1));
 
 // Another program may have taken a dead node's port. The page's own address can be a load balancer, so any node may answer there.
@@ -92,7 +93,7 @@ export async function readOther() {
   return others.length ? request(others[turn % others.length], "page/state", READ_TIMEOUT_MS) : { status: 0 };
 }
 
-export const readReservation = (id) => request(current, `rpc/reservations/${encodeURIComponent(id)}`, READ_TIMEOUT_MS);
+export const read = (path) => request(current, path, READ_TIMEOUT_MS);
 
 export const isUndecided = (answer) => answer.status === 0 || answer.status === 429 || answer.status >= 500;
 

@@ -1,0 +1,127 @@
+"""In Chromium: the page creates, shows and sells slots."""
+
+from datetime import date, timedelta
+
+import pytest
+from playwright.async_api import expect
+
+from tests.capacity_service.browser import LAPTOP, PHONE, click, open_page, press
+from tests.capacity_service.service import serving, settings
+from tests.console.kit import LAYOUT_FAULTS, chromium
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+NIGHTS = [str(date(2030, 1, 1) + timedelta(days)) for days in range(1000)]
+
+
+async def taken(service, pool_id):
+    slots = (await service.get(f"/rpc/pools/{pool_id}")).body["slots"]
+    return {id: slot["reserved"] for id, slot in slots.items() if slot["reserved"]}
+
+
+async def choose(page, *ids):
+    for id in ids:
+        await page.locator("#slots button").filter(has=page.get_by_text(id, exact=True)).click()
+
+
+@pytest.mark.parametrize("size", [pytest.param(LAPTOP, marks=pytest.mark.heavy), PHONE], ids=["laptop", "phone"])
+async def test_a_visitor_creates_a_thousand_slots_and_sells_ranges(tmp_path, size):
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        await service.pool("gpu")
+        page, faults = await open_page(browser, service.base, size)
+        message = page.locator("#message")
+        choice = page.locator("#choice")
+        await page.get_by_label("Id", exact=True).fill("hotel")
+        await page.get_by_label("Capacity").first.fill("4")
+        await page.get_by_label("Slots, each").fill(f"{NIGHTS[0]} to {NIGHTS[-1]}")
+        await press(page, "Save pool")
+        await expect(message).to_contain_text("Saved 1,000 slots")
+        await service.reserve("hotel", 4, slots=NIGHTS[10:12])
+        await service.reserve("hotel", 3, slots=NIGHTS[400:600])
+        await expect(page.locator(".glance:visible")).to_contain_text(
+            "1,000 slots from 2030-01-01 to 2032-09-26 · 2 sold out"
+        )
+
+        await click(page, "Show slots of hotel")
+        await expect(page.locator("#slot-reserve")).to_be_disabled()
+        await choose(page, NIGHTS[12], NIGHTS[8])
+        await expect(choice).to_contain_text("2030-01-11 has 0 left")
+        await expect(page.locator("#slot-reserve")).to_be_disabled()
+        await choose(page, NIGHTS[2], NIGHTS[6])
+        await expect(choice).to_have_text("5 slots from 2030-01-03 to 2030-01-07: 4 available")
+        await page.get_by_label("Units in each").fill("2")
+        await page.get_by_label("Hold for seconds").fill("600")
+        await message.click()
+        for scheme in ("dark", "light"):
+            await page.emulate_media(color_scheme=scheme)
+            await page.screenshot(path=tmp_path / f"picker-{scheme}.png")
+            assert await page.evaluate(LAYOUT_FAULTS) == []
+        await expect(page.locator("#slot-hold")).to_be_in_viewport(ratio=0.99)
+        await click(page, "Hold these slots")
+        await expect(page.locator("#open .id")).to_have_text("2 units of hotel (5 slots from 2030-01-03 to 2030-01-07)")
+        await page.screenshot(path=tmp_path / "held.png")
+        await click(page, "Confirm")
+        await expect(page.locator("#held .badge")).to_have_text("confirmed")
+
+        # The lists reach far slots without scrolling.
+        await click(page, "Show slots of hotel")
+        await page.get_by_label("First slot").select_option(NIGHTS[600])
+        await page.get_by_label("Last slot").select_option(NIGHTS[999])
+        await expect(choice).to_contain_text("up to 366")
+        await page.get_by_label("First slot").select_option(NIGHTS[998])
+        await expect(page.locator("#slots [aria-pressed=true]").first).to_be_in_viewport()
+        await click(page, "Reserve these slots")
+        await expect(message).to_contain_text("Reserved 1 unit of hotel (2032-09-25, 2032-09-26)")
+        before = dict.fromkeys(NIGHTS[10:12], 4) | dict.fromkeys(NIGHTS[400:600], 3)
+        assert await taken(service, "hotel") == before | dict.fromkeys(NIGHTS[2:7], 2) | dict.fromkeys(NIGHTS[998:], 1)
+        assert faults == []
+
+
+async def test_a_choice_of_slots_stays_what_the_visitor_chose(tmp_path):
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        await service.post("pools", {"pool_id": "gpu", "slots": {"h10": 1, "h8": 1, "h11": 1}})
+        page, faults = await open_page(browser, service.base)
+        message = page.locator("#message")
+        await press(page, "Show slots of gpu")
+        await expect(page.locator("#slots span")).to_have_text(["h8", "h10", "h11"])
+        await choose(page, "h8", "h11")
+        await service.post("pools", {"pool_id": "gpu", "slots": {"h9": 1, "h11": None}})
+        await expect(page.locator("#choice")).to_contain_text("h11 is no longer for sale")
+        await service.post("pools", {"pool_id": "gpu", "slots": {"h11": 1}})
+        await click(page, "Reserve these slots")
+        await expect(message).to_contain_text("Reserved")
+        assert await taken(service, "gpu") == {"h8": 1, "h10": 1, "h11": 1}
+
+        # A ticket type and its hall are no range.
+        await page.get_by_label("Id", exact=True).fill("show")
+        await page.get_by_label("Slots, each").fill("vip=2, stalls, hall=500")
+        await press(page, "Save pool")
+        await press(page, "Show slots of show")
+        await expect(page.locator("#slots button")).to_have_text(["vip 2 of 2", "stalls 8 of 8", "hall 500 of 500"])
+        await page.get_by_label("one by one").check()
+        await choose(page, "hall", "vip")
+        await click(page, "Reserve these slots")
+        await expect(message).to_contain_text("Reserved 1 unit of show (vip, hall)")
+
+        await press(page, "Edit show")
+        await page.get_by_label("Slots, each").fill("vip=0")
+        await press(page, "Save pool")
+        await expect(message).to_contain_text("vip has 1 unit reserved")
+        for text, advice in (
+            ("2030-02-30 to 2030-03-02=1", "no date"),
+            ("a=1, 1 to 1001=1", "1,000"),
+            ("9 to 1=1", "before"),
+        ):
+            await page.get_by_label("Slots, each").fill(text)
+            await press(page, "Save pool")
+            assert advice in await page.get_by_label("Slots, each").evaluate("field => field.validationMessage")
+
+        await press(page, "Fill in a hotel")
+        await press(page, "Save pool")
+        await expect(page.locator("#pools tr", has_text="seaside-hotel")).to_contain_text("60 slots")
+        await page.get_by_label("Search pools").fill("stalls")
+        await expect(page.locator("#pools span.id")).to_have_text(["show"])
+        await press(page, "Show slots of show")
+        await page.keyboard.press("Escape")
+        await expect(page.get_by_role("button", name="Show slots of show")).to_be_focused()
+        assert faults == []
