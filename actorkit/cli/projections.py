@@ -34,7 +34,7 @@ _database_option = click.option(
     help="The URL of the database that holds the projection tables, such as sqlite:///reports.db.",
 )
 _name = click.argument("name")
-_version = click.option("--version", type=int, help="The projection's version; the newest by default.")
+_version = click.option("--version", type=int, help="The version in `projection list`; the newest by default.")
 
 
 def _database(command: Callable[..., None]) -> Callable[..., None]:
@@ -271,6 +271,8 @@ def rebuild(
 ) -> None:
     """Empty a projection's tables and project them again.
 
+    A `Table` keeps the rows of deleted entities whose events are gone.
+
     To keep the old rows readable until the new ones are ready, raise the projection's version instead. An at-least-once
     consumer receives every event again, unless you give --since. Dropped dead letters are tried again, and stay in the
     list of dead letters.
@@ -320,7 +322,11 @@ def rebuild(
 @_version
 @_database
 def accept(name: str, version: int | None, database: str) -> None:
-    """Keep a projection's rows, and clear its reports of changed handlers and skipped events."""
+    """Declare that a projection's rows are right, although its handlers have changed.
+
+    A table that is being built again for its changed handlers gets a copy of the rows that readers see, and continues
+    from there. Otherwise the projection forgets its earlier handlers and the events that they have skipped.
+    """
 
     async def work(engine: Any, kept: Any) -> None:
         from actorkit.projection.database import admin

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self, cast
 
@@ -27,7 +28,7 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.logs.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.outputs import Output, Rows, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
-from actorkit.projection.running.layout import prepare
+from actorkit.projection.running.layout import prepare, rebuild_without_cursors
 from actorkit.projection.running.ordered import OrderedProjector
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.running.sink import SinkProjector
@@ -101,12 +102,15 @@ class Projections:
         outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
         # SQLite allows one writer at a time, and serves waiting writers in no fixed order. This lock makes the
         # projections take turns, so that none of them starves.
-        write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
-        self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
-        self._projectors = {
-            each.name: _projector_class(each)(self._source_of(node, each), self._progress[each.name], each, settings)
-            for each in outputs
-        }
+        self._write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
+        self._node = node
+        self._settings = settings
+        self._progress: dict[str, Progress] = {}
+        self._projectors: dict[str, Projector] = {}
+        self._early_tables: dict[Rows, sa.Table] = {}
+        """What ``table`` has returned before the start, when the stored version was not known."""
+        for output in outputs:
+            self._add_projector(output)
         if len(self._projectors) < len(outputs):
             raise ConfigurationError(
                 "Two of these projections have the same name. Give one of them another with name=...."
@@ -115,6 +119,14 @@ class Projections:
         self._life = LifeCycle("Projections", ConfigurationError)
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
         """The databases that the node's console shows."""
+
+    def _add_projector(self, output: Output) -> None:
+        progress = Progress(self.engine, output.name, output.version, self._write_lock)
+        if isinstance(output, Rows):
+            progress.before_adding = partial(rebuild_without_cursors, self._journal, progress, output)
+        self._progress[output.name] = progress
+        source = self._source_of(self._node, output)
+        self._projectors[output.name] = _projector_class(output)(source, progress, output, self._settings)
 
     def _source_of(self, node: ProjectionHost | None, output: Output) -> EventSource:
         # A read-only system serves no shards.
@@ -165,7 +177,7 @@ class Projections:
                 for sink in sinks:
                     await check_sink(self._journal, self._progress[sink.name], sink, self._projectors, is_node=is_node)
                 for output in self._outputs.values():
-                    await prepare(self._journal, self._progress[output.name], output)
+                    await self._prepare_output(output)
                 for sink in sinks:
                     await register_sink(self._journal, self._progress[sink.name], sink)
                 return
@@ -174,6 +186,19 @@ class Projections:
                 if attempt == _STARTS:
                     raise
                 await asyncio.sleep(0.1 * attempt)
+
+    async def _prepare_output(self, output: Output) -> None:
+        progress = self._progress[output.name]
+        if not isinstance(output, Rows):
+            await prepare(self._journal, progress, output, None)
+            return
+        await prepare(self._journal, progress, output, self._projectors[output.name].health.code)
+        if output.version != progress.version:
+            self._add_projector(output)
+            self._projectors[output.name].health.read_code()
+        if (early := self._early_tables.get(output)) is not None:
+            early.name = output.columns.sql.name
+            early.fullname = output.columns.sql.fullname
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -190,13 +215,15 @@ class Projections:
             table: One of the `Table` classes that were passed in.
 
         Returns:
-            The table of this program's version, even while that is still being built and the view shows another.
+            The table that this program's code fills, even while that is still being built and the view shows another.
 
         Raises:
             ConfigurationError: `table` was not passed in, or is a projection that has no table or several.
         """
         output = self._output(table)
         if isinstance(output, Rows):
+            if not self._life.is_active:
+                self._early_tables.setdefault(output, output.columns.sql)
             return output.columns.for_queries()
         if len(output.tables) != 1:
             raise ConfigurationError(

@@ -168,8 +168,8 @@ class Table(msgspec.Struct, metaclass=TableMeta):
 
     Args:
         name: The table's name. Defaults to the class name in lowercase.
-        version: Raise it when the handlers would produce different rows. The new table is built next to the old one,
-            and replaces it once it has caught up.
+        version: Raise it to build the table again after a change that actorkit cannot see, as in an installed
+            package. After other changes of its handlers or columns, a new version is built by itself.
         indexes: The columns to index, such as `["held"]`. A tuple of names makes one index on several columns.
         entity: The entity class to read. Required if several classes emit the handled events.
     """

@@ -16,7 +16,6 @@ from actorkit.projection.database.kept import (
     CURSOR,
     HANDLES,
     HAS_NOT_FAILED,
-    KEEPS_ROWS,
     LETTER,
     STATE,
     WAITING,
@@ -167,7 +166,7 @@ async def set_paused(engine: AsyncEngine, name: str, version: int, *, paused: bo
     if not paused and Followed.parse(state.journal).stopped:
         raise ConfigurationError(f"{name} {version} is stopped: {state.problem}.")
     # Resuming forgets the handled events. The running releases then register theirs again.
-    marks = [each for each in state.events if each.startswith("!") and not each.startswith((KEEPS_ROWS, HANDLES))]
+    marks = [each for each in state.events if each.startswith("!") and not each.startswith(HANDLES)]
     values: dict[str, Any] = {"state": "paused"} if paused else {"state": "filling", "events": marks}
     async with engine.begin() as db:
         await db.execute(sa.update(STATE).where(*its).values(**values))

@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from actorkit import ActorSystem, CallError, SystemSettings
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.projection import Projections, Table, key, on
+from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.tools.verifying import verify_table
 from tests.alerts.app import DEFECTS, AlertShelf, AlertSold, AlertTill, scenario
@@ -113,16 +113,21 @@ async def test_a_projection_cannot_process_an_event(prometheus, journal, databas
 @pytest.mark.slow
 @scenario("ProjectionChanged")
 async def test_a_handler_changes_without_a_new_version(prometheus, journal, database):
-    class Edited(AlertTotals, name="alert_totals", entity=AlertTill):
+    class Before(Projection, name="alert_totals"):
         @on(AlertSold)
-        def sold(self, event: AlertSold) -> None:
-            self.cents += event.cents
+        async def sold(self, event: AlertSold, db) -> None: ...
 
+    class Edited(Projection, name="alert_totals"):
+        @on(AlertSold)
+        async def sold(self, event: AlertSold, db) -> None:
+            await db.exec_driver_sql("SELECT 1")
+
+    before = Before()
     async with node(journal) as system:
-        async with Projections(system, database, [AlertTotals]) as tables:
-            await tables.caught_up(AlertTotals)
+        async with Projections(system, database, [before]) as tables:
+            await tables.caught_up(before)
             await healthy(prometheus, system)
-        async with Projections(system, database, [Edited]):
+        async with Projections(system, database, [Edited()]):
             await until(lambda: prometheus.value("projection_handlers_changed"))
             prometheus.holds(11)
             prometheus.firing("ProjectionChanged")

@@ -8,6 +8,8 @@ from actorkit.cli.main import main
 from actorkit.projection import Projections, Table, key, on
 from tests.projection.boxes import Box, Put
 
+SHOWN = "SELECT version FROM actorkit_projection WHERE shown"
+
 
 def table(name="items", version=1, indexes=(), **fields):
     """A table of ``field=(type, default)``. An event adds to ``n``, and "delete" deletes the row."""

@@ -1,18 +1,28 @@
-"""A release that keeps a table's version learns whether other code has computed its rows."""
+"""Other code has computed the rows: a table is built again by itself, and a projection with its own SQL reports it."""
 
+import asyncio
+import os
+import sys
+from contextlib import AsyncExitStack
 from itertools import count
 
 import pytest
+import sqlalchemy as sa
 
 from actorkit import ActorSystem
-from actorkit.projection import Projections, Table, key, on
-from actorkit.projection.database.kept import LISTS_SKIPPED
+from actorkit.projection import Projection, Projections, Table, key, on
+from actorkit.projection.database.kept import CODE, LISTS_SKIPPED, STATE
 from actorkit.projection.events import Sources
+from actorkit.projection.logs.event_sources import NodeShards
+from actorkit.projection.running import handler_code
 from actorkit.projection.running.handler_code import HandlerCode, changed_handlers
+from actorkit.projection.tools.verifying import verify_table
 from tests.analysis.conftest import load  # noqa: F401 - a fixture
-from tests.projection.boxes import Box, Put
-from tests.projection.kit import cli, run
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+from tests.projection.boxes import Box, Put, ask, is_soon
+from tests.projection.kit import SHOWN, cli, run
 from tests.projection.pools import Pool, Renamed, Reserved
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.thorough
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
@@ -104,40 +114,164 @@ def test_an_added_handler_is_reported_if_an_earlier_actorkit_has_built_the_table
     assert "for changed.product/Lent have" in warning_after([shop(("@on(Sold)", "@on(Sold, Lent)"))], stored)
 
 
+RATE_100 = ("RATE = 1", "RATE = 100")
+SOLD = "SELECT sold FROM sales"
+VERSIONS = "SELECT version FROM actorkit_projection ORDER BY version"
+
+
+@pytest.fixture
+def product(shop):
+    return shop().Product
+
+
+@pytest.fixture
+async def system(product):
+    """A system that has sold one unit of the product p."""
+    async with ActorSystem("memory://", shards=2, entities=[product]) as system:
+        await system.get(product, "p").sell([1])
+        yield system
+
+
 async def problem_of(system, url, table):
     async with Projections(system, url, [table]) as tables:
         await tables.caught_up(table)
         return await tables.problem(table)
 
 
-@on_sqlite
-async def test_a_changed_handler_is_listed_until_a_rebuild_and_stops_nothing(shop, url):
-    old = shop()
-    new = shop(("RATE = 1", "RATE = 100"))
-    async with ActorSystem("memory://", shards=1, entities=[new.Product]) as system:
-        await system.get(new.Product, "p").sell([1])
-        await run(system, url, old.Sales)
-        assert await problem_of(system, url, new.Sales) == ""
-        await cli(url, "resume", "sales")
-        assert "changed.product/Sold have changed" in (await cli(url, "list")).output
-        await cli(url, "rebuild", "sales")
-        assert await run(system, url, new.Sales, "SELECT sold FROM sales") == [(100,)]
-        assert "have changed" not in (await cli(url, "list")).output
+async def test_each_release_gets_the_rows_of_its_own_code(shop, system, url):
+    assert await run(system, url, shop().Sales, SOLD) == [(1,)]
+    assert await run(system, url, shop(RATE_100).Sales, SOLD) == [(100,)]
+    assert await run(system, url, shop().Sales, SOLD) == [(1,)]
+    assert await run(
+        system, url, shop(RATE_100, ("entity=Product", "entity=Product, indexes=['sold']")).Sales, VERSIONS
+    ) == [(1,), (2,)]
+    assert "have changed" not in (await cli(url, "list")).output
+    raised = shop(RATE_100, ("entity=Product", "entity=Product, version=2"))
+    assert await run(system, url, raised.Sales, SHOWN) == [(3,)]
+
+
+async def test_a_switch_drops_the_numbered_versions_before_the_one_that_it_replaces(shop, system, url):
+    for rate in range(1, 6):
+        assert await run(system, url, shop(("RATE = 1", f"RATE = {rate}")).Sales, SOLD) == [(rate,)]
+    assert await run(system, url, shop(("RATE = 1", "RATE = 5")).Sales, VERSIONS) == [(1,), (4,), (5,)]
+
+
+async def test_releases_that_start_together_get_a_version_each(shop, system, url):
+    releases = [shop(("RATE = 1", f"RATE = {rate}")).Sales for rate in (1, 2, 2)]
+    async with AsyncExitStack() as stack:
+        starts = [stack.enter_async_context(Projections(system, url, [each])) for each in releases]
+        sold = []
+        for tables, table in zip(await asyncio.gather(*starts), releases, strict=True):
+            await tables.caught_up(table, "*", deadline_s=PATIENCE_S)
+            sold += await ask(tables, f"SELECT sold FROM {tables.table(table).name}")
+        assert sold == [(1,), (2,), (2,)]
+        assert await ask(tables, VERSIONS) == [(1,), (2,)]
 
 
 @on_sqlite
-async def test_a_field_that_old_code_has_ignored_is_reported_by_the_release_that_reads_it(shop, url):
-    old = shop()
-    indifferent = shop(ADDS_FIELD)
+async def test_a_table_that_was_asked_for_before_the_start_is_the_one_of_this_code(shop, system, url):
+    await run(system, url, shop().Sales)
+    new = shop(RATE_100).Sales
+    tables = Projections(system, url, [new])
+    query = sa.select(tables.table(new).c.sold)
+    async with tables, tables.engine.connect() as db:
+        await tables.caught_up(new)
+        assert await db.scalar(query) == 100
+        assert (await verify_table(system.store, tables.engine, new, lambda *_: None))[2] == []
+
+
+@on_sqlite
+async def test_accept_keeps_the_rows_for_the_code_that_starts_next(shop, system, url):
+    await run(system, url, shop().Sales)
+    assert (await cli(url, "accept", "sales")).exit_code == 0
+    assert await run(system, url, shop(RATE_100).Sales, SOLD) == [(1,)]
+    assert await run(system, url, shop(("RATE = 1", "RATE = 7")).Sales, SOLD) == [(7,)]
+
+
+@pytest.mark.usefixtures("quick_checks")
+async def test_accept_gives_a_version_that_is_being_built_the_rows_that_readers_see(shop, product, system, url):
+    old = shop().Sales
+    new = shop(RATE_100).Sales
+    async with Projections(system, url, [old]) as tables:
+        await tables.caught_up(old)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(NodeShards, "awaited", lambda _: "the old node has left")
+        async with Projections(system, url, [new]) as tables:
+            await is_soon(tables, "SELECT sold FROM sales_2", [(100,)])
+            result = await cli(url, "accept", "sales")
+            assert result.exit_code == 0, result.output
+            patch.undo()
+            await system.get(product, "p").sell([2])
+            await tables.caught_up(new)
+            assert await ask(tables, SOLD) == [(201,)]
+    assert await run(system, url, new, VERSIONS) == [(1,), (2,)]
+
+
+@on_sqlite
+async def test_another_python_continues_the_version_that_readers_see(shop, system, url, monkeypatch):
+    await run(system, url, shop().Sales)
+    await run(system, url, shop(RATE_100).Sales)
+    monkeypatch.setattr(handler_code, "_KIND", "s4.0")
+    assert await run(system, url, shop(RATE_100).Sales, VERSIONS) == [(1,), (2,)]
+    assert await run(system, url, shop(("RATE = 1", "RATE = 7")).Sales, SOLD) == [(7,)]
+
+
+PREVIOUS = """
+import asyncio, sys
+from actorkit.projection import Projections
+
+async def main():
+    async with Projections(sys.argv[1], sys.argv[2], [Sales]) as tables:
+        await tables.caught_up(Sales)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_an_upgrade_rebuilds_nothing_and_a_rollback_finds_its_own_rows(shop, url, tmp_path):
+    """If the upgrade rebuilds, the hashes have changed: see ``handler_code._KIND``."""
+    release = unpack_release(PREVIOUS_RELEASE, tmp_path / "release")
+    (release / "previous.py").write_text(SHOP + PREVIOUS)
+    journal = f"sqlite:///{tmp_path}/journal.db"
+
+    async def run_previous():
+        environment = {**os.environ, "PYTHONPATH": str(release)}
+        command = sys.executable, str(release / "previous.py"), journal, url
+        process = await asyncio.create_subprocess_exec(*command, env=environment)
+        assert await process.wait() == 0
+
+    product = shop().Product
+    async with ActorSystem(journal, shards=2, entities=[product]) as system:
+        await system.get(product, "p").sell([1])
+        await run_previous()
+        assert await run(system, url, shop().Sales, VERSIONS) == [(1,)]
+        new = shop(RATE_100).Sales
+        assert await run(system, url, new, SOLD) == [(100,)]
+        await system.get(product, "p").sell([2])
+        await run_previous()
+        assert await run(system, url, new, "SELECT old.sold, new.sold FROM sales_1 old, sales new") == [(3, 300)]
+
+
+@on_sqlite
+async def test_a_table_that_two_codes_have_computed_is_built_again(shop, system, url):
+    await run(system, url, shop().Sales)
+    async with Projections(system, url, [shop().Sales]) as tables, tables.engine.begin() as db:
+        events = await db.scalar(sa.select(STATE.c.events))
+        other = [each + "0" for each in events if each.startswith(CODE)]
+        await db.execute(sa.update(STATE).values(events=events + other))
+    assert await run(system, url, shop().Sales, SHOWN) == [(2,)]
+
+
+@on_sqlite
+async def test_a_field_that_old_code_has_ignored_is_in_the_rows_of_the_release_that_reads_it(shop, url):
     new = shop(ADDS_FIELD, READS_FIELD)
     async with ActorSystem("memory://", shards=1, entities=[new.Product]) as system:
-        await system.get(new.Product, "p").sell([5, 0])
-        await run(system, url, old.Sales)
-        assert await problem_of(system, url, new.Sales) == ""
         await system.get(new.Product, "p").sell([5, 2])
-        await run(system, url, old.Sales)
-        assert await problem_of(system, url, indifferent.Sales) == ""
-        assert "changed.product/Sold.gratis" in await problem_of(system, url, new.Sales)
+        await run(system, url, shop().Sales)
+        assert await run(system, url, shop(ADDS_FIELD).Sales, VERSIONS) == [(1,)]
+        assert await run(system, url, new.Sales, SOLD) == [(3,)]
 
 
 class Held(Table, name="held"):
@@ -154,19 +288,38 @@ class Named(Held, name="held"):
         self.name = event.name
 
 
-@pytest.mark.long_cases("sqlite")
-async def test_a_handler_for_a_stored_event_is_reported_until_that_is_accepted(url):
-    async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
-        await system.get(Pool, "p").rename("early")
-        await run(system, url, Held)
-        assert (await cli(url, "accept", "held")).exit_code == 0
-        assert "projected.renamed" in await problem_of(system, url, Named)
-        await cli(url, "accept", "held")
-        assert await problem_of(system, url, Named) == ""
+NAMES = "SELECT name FROM held"
 
 
 @on_sqlite
-async def test_a_handler_for_another_entity_type_is_reported(url):
+async def test_a_handler_for_a_new_event_continues_the_table(shop, system, url):
+    await run(system, url, shop().Sales)
+    assert await run(system, url, shop(("@on(Sold)", "@on(Sold, Lent)")).Sales, VERSIONS) == [(1,)]
+
+
+@on_sqlite
+async def test_a_handler_for_a_stored_event_builds_the_table_again(shop, url):
+    lends = ("Sold(*values)", "Lent(*values)")
+    old = shop(lends)
+    async with ActorSystem("memory://", shards=1, entities=[old.Product]) as system:
+        await system.get(old.Product, "p").sell([5])
+        assert await run(system, url, old.Sales, SOLD) == []
+        assert await run(system, url, shop(lends, ("@on(Sold)", "@on(Sold, Lent)")).Sales, SOLD) == [(5,)]
+
+
+@on_sqlite
+async def test_a_removed_handler_leaves_neither_rows_nor_dead_letters(url):
+    async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
+        await system.get(Pool, "p").rename("early")
+        await run(system, url, Named)
+        await system.get(Pool, "p").rename("late")
+        assert await problem_of(system, url, Held) == ""
+        assert await run(system, url, Held, NAMES) == []
+        assert await run(system, url, Named, NAMES) == [("late",)]
+
+
+@on_sqlite
+async def test_a_table_of_another_entity_type_is_built_again(url):
     class Boxes(Table, name="held", entity=Box):
         pool: str = key()
         name: str = ""
@@ -176,31 +329,69 @@ async def test_a_handler_for_another_entity_type_is_reported(url):
 
     async with ActorSystem("memory://", shards=1, entities=[Pool, Box]) as system:
         await system.get(Box, "b").put(1)
+        await system.get(Pool, "p").reserve(1)
         await run(system, url, Held)
-        assert "trouble.box/trouble.put" in await problem_of(system, url, Boxes)
+        assert await run(system, url, Boxes, "SELECT pool FROM held") == [("b",)]
+
+
+class Reservations(Projection, name="log"):
+    log = sa.Table("log", sa.MetaData(), sa.Column("name", sa.Text))
+
+    @on(Reserved)
+    async def reserved(self, event: Reserved, db) -> None: ...
+
+
+class Names(Reservations, name="log"):
+    @on(Renamed)
+    async def renamed(self, event: Renamed, db) -> None:
+        await db.execute(self.log.insert().values(name=event.name))
+
+
+class Failing(Reservations, name="log"):
+    @on(Reserved)
+    async def reserved(self, event: Reserved, db) -> None:
+        raise ValueError
+
+
+@on_sqlite
+async def test_a_projections_changed_handler_is_listed_until_a_rebuild_and_stops_nothing(url):
+    async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
+        await run(system, url, Reservations())
+        assert await problem_of(system, url, Failing()) == ""
+        await cli(url, "resume", "log")
+        assert "projected.reserved have changed" in (await cli(url, "list")).output
+        await cli(url, "rebuild", "log")
+        assert await run(system, url, Failing(), VERSIONS) == [(1,)]
+        assert "have changed" not in (await cli(url, "list")).output
+
+
+@pytest.mark.long_cases("sqlite")
+async def test_a_projections_handler_for_a_stored_event_is_reported_until_that_is_accepted(url):
+    async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
+        await system.get(Pool, "p").rename("early")
+        await run(system, url, Reservations())
+        assert (await cli(url, "accept", "log")).exit_code == 0
+        assert "projected.renamed" in await problem_of(system, url, Names())
+        await cli(url, "accept", "log")
+        assert await problem_of(system, url, Names()) == ""
 
 
 @on_sqlite
 async def test_an_event_that_a_rollback_has_given_up_is_reported_in_the_next_deploy(url):
     async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
-        await run(system, url, Named)
+        await run(system, url, Names())
         await system.get(Pool, "p").rename("late")
-        assert "dead letter" in await problem_of(system, url, Held)
-        await cli(url, "resume", "held")
-        assert await problem_of(system, url, Held) == ""
-        assert "projected.renamed" in await problem_of(system, url, Named)
+        assert "dead letter" in await problem_of(system, url, Reservations())
+        await cli(url, "resume", "log")
+        assert await problem_of(system, url, Reservations()) == ""
+        assert "projected.renamed" in await problem_of(system, url, Names())
 
 
 @on_sqlite
 async def test_an_event_behind_a_dead_letter_is_not_skipped(url):
-    class Failing(Held, name="held"):
-        @on(Reserved)
-        def reserved(self, event: Reserved) -> None:
-            raise ValueError
-
     async with ActorSystem("memory://", shards=1, entities=[Pool]) as system:
         await system.get(Pool, "p").reserve(1)
         await system.get(Pool, "p").rename("behind")
-        await run(system, url, Failing)
-        assert await problem_of(system, url, Named) == ""
-        assert await run(system, url, Named, "SELECT name FROM held") == [("behind",)]
+        await run(system, url, Failing())
+        assert await problem_of(system, url, Names()) == ""
+        assert await run(system, url, Names(), "SELECT name FROM log") == [("behind",)]

@@ -13,7 +13,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, Sealed, State, Vault, applies, command
-from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.errors import DeclarationError
 from actorkit.projection import (
     Projection,
     Projections,
@@ -32,7 +32,7 @@ from actorkit.projection.tools.verifying import verify_table
 from actorkit.queries.projections import set_paused
 from tests.projection.boxes import ask, is_soon
 from tests.projection.carts import BROKEN, Added, Cart, Cleared, Filled, Line, Lines, Reduced, Removed, Replaced, change
-from tests.projection.kit import cli, run
+from tests.projection.kit import SHOWN, cli, run
 from tests.support.tiers import slow_after
 
 UNITS = "SELECT cart, sku, units FROM lines ORDER BY cart, sku"
@@ -186,11 +186,10 @@ async def test_each_event_counts_once_whichever_statement_is_the_last(system, ur
 @pytest.mark.parametrize("failing", [Filled([Line("egg", 1), Line("tea", 1)]), Reduced(-1)], ids=["each", "all"])
 async def test_an_event_that_fails_for_one_child_changes_none_until_it_is_retried(system, url, failing):
     await change(system, "a", Added("egg", 1), Added("ham", 1), Added("jam", 1), Added("tea", 1))
-    await run(system, url, Lines)
-    BROKEN.add("tea")
-    await change(system, "a", Removed("ham"), failing, Removed("jam"))
-    await change(system, "b", Added("tea", 7))
     async with Projections(system, url, [Lines]) as tables:
+        BROKEN.add("tea")  # Before the start, it would count as other code.
+        await change(system, "a", Removed("ham"), failing, Removed("jam"))
+        await change(system, "b", Added("tea", 7))
         await tables.caught_up(Lines)
         assert await ask(tables, UNITS) == [("a", "egg", 1), ("a", "jam", 1), ("a", "tea", 1), ("b", "tea", 7)]
         assert await ask(tables, "SELECT sequence FROM actorkit_dead_letter") == [(6,)]
@@ -297,10 +296,9 @@ def with_keys(**keys):
     ],
     ids=["plain to child", "version to child", "child to version", "swapped"],
 )
-async def test_other_keys_need_a_new_version(system, url, tables):
+async def test_other_keys_get_a_new_version(system, url, tables):
     await run(system, url, tables[0])
-    with pytest.raises(ConfigurationError, match="raise the version"):
-        await run(system, url, tables[1])
+    assert await run(system, url, tables[1], SHOWN) == [(2,)]
 
 
 async def test_a_table_that_was_resumed_while_no_process_ran_starts_with_its_own_keys_only(system, url):
@@ -309,9 +307,8 @@ async def test_a_table_that_was_resumed_while_no_process_ran_starts_with_its_own
     engine = engine_of(url)
     try:
         await set_paused(engine, "keyed", 1, paused=False)
-        with pytest.raises(ConfigurationError, match="raise the version"):
-            await run(system, url, with_keys(a="child", b="id"))
-        await run(system, url, table)
+        assert await run(system, url, with_keys(a="child", b="id"), SHOWN) == [(2,)]
+        assert await run(system, url, table, SHOWN) == [(1,)]
         async with engine.begin() as db:  # The command of release 0.3.0 does this.
             await db.execute(sa.update(STATE).values(state="filling", events=[]))
         await run(system, url, table)

@@ -277,24 +277,27 @@ async def stall_a_read_of_all_shards(monkeypatch, may_read):
 @pytest.mark.heavy_cases("prompt read-*")
 @pytest.mark.parametrize("is_read_slow", [False, True], ids=["prompt read", "read that outlasts the hand-off"])
 async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch, is_read_slow):
-    class Before(Table, name="occupancy"):
-        pool: str = key()
-        name: str = ""
+    def table_of(*, handles_renames):
+        class Names(Table, name="occupancy"):
+            pool: str = key()
+            name: str = ""
 
-        @on(Reserved)
-        def reserved(self, event: Reserved) -> None: ...
+            @on(Reserved)
+            def reserved(self, event: Reserved) -> None: ...
 
-    class After(Table, name="occupancy"):
-        pool: str = key()
-        name: str = ""
+            if handles_renames:
 
-        @on(Renamed)
-        def renamed(self, event: Renamed) -> None:
-            self.name = event.name
+                @on(Renamed)
+                def renamed(self, event: Renamed) -> None:
+                    self.name = event.name
 
+        return Names
+
+    before = table_of(handles_renames=False)
+    after = table_of(handles_renames=True)
     monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
     monkeypatch.setattr(event_sources, "_STARTING_S", 1e6)
-    await nodes.start("old", Before)
+    await nodes.start("old", before)
     may_read = asyncio.Event()
     if is_read_slow:
         await stall_a_read_of_all_shards(monkeypatch, may_read)
@@ -305,14 +308,14 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
     may_read.set()
     for _ in range(2):  # The second batch began after the new event was stored.
         await old.get(Pool, kept).reserve(1)
-        await nodes.tables["old"].reached(Before, kept, deadline_s=PATIENCE_S)
+        await nodes.tables["old"].reached(before, kept, deadline_s=PATIENCE_S)
     with capture_logs() as logs:
         await until(lambda: any(each["event"] == "projection.unattended" and each["nodes"] == ["new"] for each in logs))
-    async with Projections(new, nodes.url, [After]) as tables:
-        await tables.reached(After, moved, deadline_s=PATIENCE_S)
+    async with Projections(new, nodes.url, [after]) as tables:
+        await tables.reached(after, moved, deadline_s=PATIENCE_S)
         assert {row["pool"]: row["name"] for row in await rows(tables)} == {moved: "renamed", kept: ""}
     await old.get(Pool, moved).reserve(1)
-    await nodes.tables["old"].reached(Before, moved, deadline_s=PATIENCE_S)
+    await nodes.tables["old"].reached(before, moved, deadline_s=PATIENCE_S)
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ import sqlalchemy as sa
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit.errors import DeclarationError
 from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.database import admin, kept
 
@@ -153,3 +154,29 @@ async def test_a_skipped_subclass_is_reported(tmp_path, projection, warnings):
     found = [each["why"] for each in logs if each["event"] == "projection.skips_subclass"]
     assert len(found) == warnings
     assert all("SoldAsGift" in each for each in found)
+
+
+def test_a_table_that_skips_a_subclass_is_refused():
+    class Skipping(Table):
+        id: str = key()
+
+        @on(Sold)
+        def sold(self, event: Sold) -> None: ...
+
+    with pytest.raises(DeclarationError, match="SoldAsGift"):
+        Projections("memory://", "sqlite:///unused.db", [Skipping])
+
+
+@pytest.mark.usefixtures("quick_checks")
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_a_table_whose_cursor_was_deleted_counts_no_event_twice(url, is_running):
+    delete = "DELETE FROM actorkit_cursor WHERE position > 0"
+    async with ActorSystem("memory://", shards=2) as system:
+        await sell(system, url, Totals, 10)
+        async with Projections(system, url, [Totals]) as tables:
+            await tables.caught_up(Totals, deadline_s=60)
+            async with tables.engine.begin() as db:
+                await db.execute(sa.text(delete))
+            if is_running:
+                await tables.caught_up(Totals, deadline_s=60)
+        assert await sell(system, url, Totals, 1, "totals") == [11]

@@ -74,10 +74,9 @@ async def test_names_have_owners_and_fit_at_any_length(system, url):
             assert await run(system, url, long, f'SELECT n FROM "{name}"') == [(5,)]
 
 
-async def test_a_changed_type_is_refused_and_an_added_index_is_created(system, url):
+async def test_a_changed_type_gets_a_new_version_and_an_added_index_is_created(system, url):
     await run(system, url, table())
-    with pytest.raises(ConfigurationError, match=r"\bn .*(BIGINT|bigint).*TEXT.*version"):
-        await run(system, url, table(n=(str, "")))
+    assert await run(system, url, table(n=(str, "")), "SELECT n FROM items") == [("5",)]
     async with Projections(system, url, [table(indexes=["n"])]) as tables, tables.engine.connect() as db:
         [index] = await db.run_sync(lambda db: sa.inspect(db).get_indexes("items_1"))
     assert index["column_names"] == ["n"]

@@ -437,24 +437,20 @@ async def test_times_are_in_utc_whether_a_row_was_stored_in_between_or_not(tmp_p
 
 
 async def test_other_columns_without_another_version_are_refused_at_the_start(tmp_path: Path, url: str) -> None:
-    class Before(Table, name="columns"):
-        id: str = key()
+    class Before(Projection, name="columns"):
+        rows = sa.Table("columns", sa.MetaData(), sa.Column("id", sa.Text))
 
         @on(Put)
-        def put(self, event: Put) -> None: ...
+        async def put(self, event: Put, db) -> None: ...
 
-    class After(Table, name="columns"):
-        id: str = key()
-        more: int = 0
-
-        @on(Put)
-        def put(self, event: Put) -> None: ...
+    class After(Before, name="columns"):
+        rows = sa.Table("columns", sa.MetaData(), sa.Column("id", sa.Integer), sa.Column("more", sa.Integer))
 
     async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system:
-        async with Projections(system, url, [Before]):
+        async with Projections(system, url, [Before()]):
             pass
-        with pytest.raises(ConfigurationError, match=r"other columns.*version"):
-            async with Projections(system, url, [After]):
+        with pytest.raises(ConfigurationError, match=r"other columns.*(TEXT|text).*INTEGER.*more.*version"):
+            async with Projections(system, url, [After()]):
                 pass
 
 

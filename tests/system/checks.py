@@ -481,6 +481,24 @@ async def _statement(real: Deployment) -> list[Any]:
 
 
 @check
+async def edited_tables_have_the_rows_of_the_present_code(model: Model, real: Deployment) -> None:
+    if (projections := real.node.projections) is None:
+        return
+    async with projections.engine.connect() as db:
+        points = {row.shopper: row.points for row in await db.execute(sa.text("SELECT * FROM points"))}
+        picks = {row.basket: row.picks for row in await db.execute(sa.text("SELECT * FROM picks"))}
+    expected: Counter[str] = Counter()
+    for id, shopper in model.living().items():
+        for event in shopper.life:
+            if event.name == "Deposited":
+                expected[id] += model.release * event.cents
+    assert points == dict(expected)
+    for id in (picks.keys() | model.journal.basket_versions.keys()) - model.doubtful_baskets:
+        # Each use of a basket is a pick and a deletion.
+        assert picks.get(id, 0) == model.journal.basket_versions[id] // 2, id
+
+
+@check
 async def no_table_has_a_deleted_entity(model: Model, real: Deployment) -> None:
     deleted = model.journal.shoppers.keys() - model.living().keys()
     if real.has_projections and deleted:

@@ -92,6 +92,7 @@ class Node:
     def outputs(self) -> dict[str, Any]:
         """The projections, by name."""
         tables = {"balances": self.release.Balances, "deposits": self.release.Deposits}
+        tables |= {"points": self.release.Points, "picks": self.release.Picks}
         ordered = {} if self.statement is None else {"statement": self.statement}
         return {**tables, "receipts": self.receipts, **ordered}
 

@@ -213,6 +213,8 @@ class Model:
         self.backup: Journal | None = None
         self.backup_h = self.now_h = 0
         self.release = 1
+        self.doubtful_baskets: set[str] = set()
+        """The baskets whose kept row may lack picks that retention removed unread, or have some that a restore lost."""
         self.projections_may_stop = False
         """True from a restore until the projections have next been checked."""
         self.has_lost_segments = False
@@ -779,6 +781,7 @@ class Model:
         assert self.backup is not None
         self.has_lost_segments |= self.journal.has_archive
         self.lost_seats |= self.seats_since_backup
+        self.doubtful_baskets.update(self.journal.basket_versions - self.backup.basket_versions)
         self.journal, self.projections_may_stop = deepcopy(self.backup), True
         for run in self.runs(PAYOUT, "held"):
             if run.step == "transfer_out":

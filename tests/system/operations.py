@@ -630,7 +630,7 @@ def _may_release(model: Model) -> bool:
     return model.release == 1 or (model.release == 2 and not model.runs("flyer"))
 
 
-@operation(when=_may_release, how=["after diff", "at once"])
+@operation(when=_may_release, how=["after diff", "at once", "with a crash"])
 async def release(model: Model, real: Deployment, how: str) -> None:
     """Replaces one node after the other. `actorkit diff` starts two processes, so not every release runs it."""
     if how == "after diff":
@@ -640,7 +640,16 @@ async def release(model: Model, real: Deployment, how: str) -> None:
         model.backup = None  # it may have runs of the workflow that is gone
     for _ in list(real.nodes):
         await real.add_node()
+        if how == "with a crash":
+            # The first new node dies while it builds its tables.
+            how = "at once"
+            await real.replace(real.nodes[-1].system)
         await real.stop_oldest_node()
+
+
+@operation(when=lambda model: model.journal.basket_versions)
+async def rebuild_picks(model: Model, real: Deployment) -> None:
+    await checks.rebuild(model, real, "picks")
 
 
 @operation(order=orders_at("held"), weight=5)
@@ -748,6 +757,8 @@ async def retention(model: Model, real: Deployment) -> None:
     await real.outwait_terminations()
     await real.sweep()
     model.sweep()
+    if not real.has_projections:
+        model.doubtful_baskets.update(model.journal.basket_versions)
     await checks.cards_keep_no_past(model, real)
 
 

@@ -1,14 +1,14 @@
 """The parts of the shop that change. `deployment` loads this file once for each release, with `RELEASE` set.
 
 Release 2 adds a step to `buy` and to `shop_repair`, and a column to `Balances`. Release 3 drops the workflow `flyer`.
-Only release 2 runs `charge` on the pool.
+Only release 2 runs `charge` on the pool. Each release edits a handler of `Picks` and `Points`, and keeps their version.
 """
 
 import asyncio
 from datetime import timedelta
 from typing import Any
 
-from actorkit import Rejected, Run, Sealed, inject, step, step_key, workflow
+from actorkit import Deleted, Rejected, Run, Sealed, inject, step, step_key, workflow
 from actorkit.projection import Table, child_key, key, on
 from tests.system.application import (
     BOOKING,
@@ -21,6 +21,7 @@ from tests.system.application import (
     AddWork,
     Approval,
     Deposited,
+    Picked,
     Registered,
     Shopper,
     Withdrawn,
@@ -148,3 +149,28 @@ class Deposits(Table, version=min(RELEASE, 2)):
     @on(Withdrawn, all_children=True)
     def withdrawn(self, event: Withdrawn) -> None:
         self.withdrawals += 1
+
+
+class Points(Table):
+    shopper: str = key()
+    points: int = 0
+
+    @on(Deposited)
+    def deposited(self, event: Deposited) -> None:
+        self.points += RELEASE * event.cents
+
+
+class Picks(Table):
+    """Keeps the rows of deleted baskets, whose events retention removes."""
+
+    basket: str = key()
+    picks: int = 0
+    release: int = 0
+
+    @on(Picked)
+    def picked(self, event: Picked) -> None:
+        self.picks += 1
+        self.release = RELEASE
+
+    @on(Deleted)
+    def deleted(self, event: Deleted) -> None: ...

@@ -129,6 +129,11 @@ ON_SQLITE: dict[str, list[Step]] = {
     "a deleted entity leaves the old version of a table": [
         op.deposit("ann", 10), op.release("at once"), op.close_account("ann"),
     ],
+    "edited handlers get new rows, and deleted baskets keep theirs": [
+        op.deposit("ann", 10), op.use_basket("basket-1"), op.use_basket("basket-2"), op.pass_time(31), op.retention(),
+        op.use_basket("basket-1"), op.release("with a crash"), op.use_basket("basket-1"), op.rebuild_picks(),
+        op.close_account("ann"), op.deposit("ann", 300), op.release("at once"),
+    ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
         op.buy("order-1", "ann"), op.engrave("gift-1"), op.stamp("card-1", 1), op.release("after diff"),
@@ -307,6 +312,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     "a sharded actor*",
     "a stored actor*",
     "a workflow can*",
+    "edited handlers*",
     "running and queued*",
     "a deleted entity needs no archive",
     "an old pause*",

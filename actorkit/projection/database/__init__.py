@@ -4,5 +4,5 @@
 - ``progress``: a version's cursors and state. ``skipping``: the events and fields that it has passed unread.
 - ``names``, ``postgres_names``: the names of a version's objects. ``isolation``: keeps versions apart.
 - ``views``, ``postgres_views``: show one version to readers. ``json_columns``: reads the columns of release 0.1.1.
-- ``admin``: rebuilds or drops a version.
+- ``admin``: rebuilds, accepts or drops a version.
 """

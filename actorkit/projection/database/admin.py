@@ -1,26 +1,36 @@
-"""The changes to a projection that touch its tables: rebuilding a version and dropping one."""
+"""The changes to a projection that touch its tables: rebuilding a version, accepting its rows and dropping it."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import sqlalchemy as sa
+import structlog
+from sqlalchemy.exc import DBAPIError
 
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.projection.database import postgres_names
 from actorkit.projection.database.kept import (
     CODE,
     CURSOR,
     DROPPED_SINK,
+    KEEPS_ROWS,
     LETTER,
     LISTS_SKIPPED,
     SKIPPED,
     STATE,
+    TAKEN_OVER,
     WAITING,
+    declared_version,
+    parent_key,
     upsert,
 )
-from actorkit.projection.database.names import folded, quoted, versioned_name
+from actorkit.projection.database.names import folded, quoted, saved_name, versioned_name
 from actorkit.projection.database.views import drop_views, owners, show
+
+_log = structlog.get_logger("actorkit.projection")
 
 _CASCADES: Final = sa.text("""
     SELECT conname, CAST(CAST(conrelid AS regclass) AS text) FROM pg_constraint
@@ -46,7 +56,9 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
                         f"Emptying {table} would delete or change rows of {referrer}, so {name} was not rebuilt. Drop "
                         f"the foreign key {key} first."
                     )
+        _save_rows(db, state, table)
         db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
+    _delete_notes(db, name, version)
     db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
     db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
@@ -56,12 +68,94 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
     db.execute(update.values(state="filling", journal=journal, problem="", events=events))
 
 
+def _save_rows(db: sa.Connection, state: sa.Row[Any], table: str) -> None:
+    """Saves a table that keeps the rows of deleted entities, with its place in the journal, under ``-version``."""
+    saved = saved_name(state.name, state.version)
+    handles_deletions = any(Deleted.event_name in each for each in state.events)
+    if state.tables != [state.name] or KEEPS_ROWS not in state.events or not handles_deletions:
+        return
+    key = key_of(db, table, state.events)
+    if key is None or sa.inspect(db).has_table(saved):
+        return  # Saved rows are those from before an unfinished rebuild.
+    db.exec_driver_sql(f"CREATE TABLE {saved} AS SELECT * FROM {quoted(table)}")  # noqa: S608 - quoted
+    db.exec_driver_sql(f"CREATE INDEX {saved}_key ON {saved} ({quoted(key)})")
+    _copy(db, CURSOR, state, -state.version)
+    TAKEN_OVER.create(db, checkfirst=True)
+    waiting = sa.select(LETTER.c.name, -LETTER.c.version, LETTER.c.stream, sa.func.min(LETTER.c.sequence) - 1)
+    waiting = waiting.where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING))
+    waiting = waiting.group_by(*LETTER.c["name", "version", "stream"])
+    db.execute(sa.insert(TAKEN_OVER).from_select(TAKEN_OVER.c.keys(), waiting))
+
+
+def drop_saved_rows(db: sa.Connection, name: str, version: int) -> None:
+    """Drops what a rebuild has saved."""
+    saved = saved_name(name, version)
+    if sa.inspect(db).has_table(saved):
+        db.exec_driver_sql(f"DROP TABLE {saved}")
+        db.execute(sa.delete(CURSOR).filter_by(name=name, version=-version))
+        _delete_notes(db, name, -version)
+
+
+def _delete_notes(db: sa.Connection, name: str, version: int) -> None:
+    if sa.inspect(db).has_table(TAKEN_OVER.name):
+        db.execute(sa.delete(TAKEN_OVER).filter_by(name=name, version=version))
+
+
+def _copy(db: sa.Connection, table: sa.Table, state: sa.Row[Any], version: int) -> None:
+    """Replaces the rows of ``version`` in a bookkeeping table with those of another version."""
+    columns = [column for column in table.columns if column.name not in ("id", "version")]
+    db.execute(sa.delete(table).filter_by(name=state.name, version=version))
+    rows = sa.select(sa.literal(version), *columns).where(*rows_of(table, state))
+    db.execute(sa.insert(table).from_select([table.c.version, *columns], rows))
+
+
+def key_of(db: sa.Connection, table: str, events: Sequence[str]) -> str | None:
+    """Returns the column that holds the entity's id: the only text in the primary key, apart from a child key."""
+    inspector = sa.inspect(db)
+    if not inspector.has_table(table):
+        return None
+    keys = inspector.get_pk_constraint(table)["constrained_columns"]
+    texts = [c["name"] for c in inspector.get_columns(table) if c["name"] in keys and isinstance(c["type"], sa.String)]
+    return texts[0] if len(texts) == 1 else parent_key(events)
+
+
 def accept(db: sa.Connection, name: str, version: int) -> None:
-    """Forgets the earlier handlers of a version, and what they have skipped of the events that are handled now."""
+    """Forgets the earlier handlers of a version, and what they have skipped of the events that are handled now.
+
+    A version that is being built because its handlers have changed gets the rows that readers see instead.
+    """
     state = locked(db, name, version)
+    shown = db.execute(sa.select(STATE).where(STATE.c.name == name, STATE.c.shown)).first()
+    values: dict[str, Any] = {"events": _without_history(state)}
+    skipped = state.events
+    if shown is not None and shown.version < version and declared_version(shown) == declared_version(state):
+        _copy_version(db, shown, version)
+        values = {"journal": shown.journal, "problem": shown.problem}
+        values["events"] = [each for each in state.events if not each.startswith(SKIPPED)]
+        skipped = shown.events
     handled = tuple(f"{SKIPPED}{each}." for each in state.events)
-    unhandled = [each for each in state.events if each.startswith(SKIPPED) and not f"{each}.".startswith(handled)]
-    db.execute(sa.update(STATE).where(*rows_of(STATE, state)).values(events=[*_without_history(state), *unhandled]))
+    values["events"] += [each for each in skipped if each.startswith(SKIPPED) and not f"{each}.".startswith(handled)]
+    db.execute(sa.update(STATE).where(*rows_of(STATE, state)).values(values))
+
+
+def _copy_version(db: sa.Connection, shown: sa.Row[Any], version: int) -> None:
+    name, inspector = shown.name, sa.inspect(db)
+    old, new = (versioned_name(db.dialect.name, name, each) for each in (shown.version, version))
+    if _layout(inspector, old) != _layout(inspector, new):
+        raise ConfigurationError(f"{new} has other columns than {old}, so it cannot take its rows. Let it be built.")
+    if inspector.has_table(saved_name(name, shown.version)):
+        raise ConfigurationError(f"{old} is being rebuilt itself, so {new} cannot take its rows. Let it be built.")
+    columns = ", ".join(quoted(column["name"]) for column in inspector.get_columns(new))
+    db.exec_driver_sql(f"DELETE FROM {quoted(new)}")  # noqa: S608 - quoted
+    db.exec_driver_sql(f"INSERT INTO {quoted(new)} ({columns}) SELECT {columns} FROM {quoted(old)}")  # noqa: S608
+    for table in (CURSOR, LETTER, TAKEN_OVER):
+        if inspector.has_table(table.name):
+            _copy(db, table, shown, version)
+
+
+def _layout(inspector: sa.Inspector, table: str) -> object:
+    columns = {each["name"]: (str(each["type"]), each["nullable"]) for each in inspector.get_columns(table)}
+    return columns, inspector.get_pk_constraint(table)["constrained_columns"]
 
 
 def _without_history(state: sa.Row[Any]) -> list[str]:
@@ -89,12 +183,27 @@ def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str
             db.exec_driver_sql(f"DROP TABLE IF EXISTS {quoted(table)}")
     if db.dialect.name == "postgresql":
         postgres_names.drop(db, name, version)
+    drop_saved_rows(db, name, version)
+    _delete_notes(db, name, version)
     for each in (CURSOR, LETTER, STATE):
         db.execute(sa.delete(each).where(*rows_of(each, state)))
     if not state.tables:
         DROPPED_SINK.create(db, checkfirst=True)
         db.execute(upsert(db.dialect.name, DROPPED_SINK), {"name": name})
     return sorted(set(tables.values()) - {""})
+
+
+def drop_superseded(db: sa.Connection, name: str, replaced: int) -> None:
+    """Drops the versions that actorkit has numbered itself, before the one that a switch has just replaced."""
+    for state in db.execute(sa.select(STATE).where(STATE.c.name == name, STATE.c.version < replaced)).all():
+        if declared_version(state) != state.version and not state.shown:
+            try:
+                with db.begin_nested():
+                    drop(db, name, state.version, force=False)
+            except DBAPIError as error:
+                # A reader may hold a lock, or a user's object may depend on it. The next switch tries again.
+                why = f"{error.orig}. Run `actorkit projection drop {name} --version {state.version}`"
+                _log.warning("projection.rows_remain", projection=name, version=state.version, why=why)
 
 
 def locked(db: sa.Connection, name: str, version: int) -> sa.Row[Any]:

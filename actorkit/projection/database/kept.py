@@ -51,6 +51,8 @@ LISTS_SKIPPED: Final = "!lists-skipped"
 """Among the ``events`` of a version that has had ``SKIPPED`` marks from its first event on."""
 CODE: Final = "!code:"
 """Among the ``events`` of a version, followed by ``kind:event:hash`` for a handler that has run it."""
+DECLARED: Final = "!declared:"
+"""Among the ``events`` of a ``Table`` whose number actorkit has chosen, followed by the version in its class line."""
 HANDLES: Final = "!handles:"
 """Among the ``events`` of a sink, followed by an event that it handles. Only release 0.9.0 writes this."""
 SINK_CODE: Final = "!sink-code:"
@@ -91,6 +93,15 @@ to be tried again at once; ``drop``, to be left out; ``dropped``; and ``dropped 
 anew. ``time`` is that of the last attempt. An id means one event, for ever: who says something about it means that."""
 DROPPED_SINK: Final = sa.Table("actorkit_dropped_sink", sa.MetaData(), sa.Column("name", sa.Text, primary_key=True))
 """The sinks whose position was dropped on purpose, so that they may start afresh. The first drop creates this table."""
+TAKEN_OVER: Final = sa.Table(
+    "actorkit_taken_over",
+    sa.MetaData(),
+    sa.Column("name", sa.Text, primary_key=True),
+    sa.Column("version", sa.Integer, primary_key=True),
+    sa.Column("stream", sa.LargeBinary, primary_key=True),
+    sa.Column("sequence", sa.BigInteger, nullable=False),
+)
+"""The last event that an entity's copied rows include. The first ``Table`` with ``KEEPS_ROWS`` creates this table."""
 WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
 HAS_NOT_FAILED: Final = LETTER.c.error.startswith("_Behind(", autoescape=True).label("has_not_failed")
@@ -130,6 +141,11 @@ def listed_events(events: Iterable[str]) -> set[str]:
 def parent_key(events: Iterable[str]) -> str | None:
     """Returns the column with the entity's id if these are the ``events`` of a ``Table`` with a child key."""
     return _value_of(CHILDREN_OF, events)
+
+
+def declared_version(state: sa.Row[Any]) -> int:
+    """Returns the version in the class line of the code that a state row belongs to."""
+    return int(_value_of(DECLARED, state.events) or state.version)
 
 
 def database_id(events: Iterable[str]) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
@@ -23,6 +23,8 @@ class Progress:
     ) -> None:
         """``write_lock`` is held during every transaction that writes."""
         self.engine, self.name, self.version, self.write_lock = engine, name, version, write_lock
+        self.before_adding: Callable[[Collection[int]], Awaitable[None]] | None = None
+        """Gets the shards for which ``load`` is about to create cursors."""
         # Building a statement takes longer than running it. Cursors are read as one text, because SQLite's driver
         # competes with the event loop for the interpreter lock on each row.
         mine = self.mine(CURSOR)
@@ -90,6 +92,8 @@ class Progress:
             cursors = await self.cursors(db)
         new = {shard: 0 for shard in shards if shard not in cursors}
         if new:
+            if self.before_adding is not None:
+                await self.before_adding(new)
             async with self.writing() as db:
                 await self.add(db, new)
         return cursors | dict.fromkeys(new, Cursor(0))

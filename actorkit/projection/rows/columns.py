@@ -93,8 +93,9 @@ _TYPES: Final[dict[Any, Any]] = {
 class Columns:
     """The SQL table of one version of a ``Table``, and the conversion of its rows."""
 
-    def __init__(self, table: type[Table], dialect: str, as_json: Collection[str] = ()) -> None:
-        """``as_json`` names the ``convertible`` fields that an existing table stores as JSON."""
+    def __init__(self, table: type[Table], dialect: str, as_json: Collection[str] = (), version: int = 0) -> None:
+        """``as_json`` names the ``convertible`` fields that an existing table stores as JSON. ``version`` is the stored
+        version, if that is not the declared one."""
         self.row = table
         self._dialect = dialect
         self._as_json = as_json
@@ -110,7 +111,7 @@ class Columns:
         columns = [self._column(name, hints[name]) for name in table.__struct_fields__]
         self.datetimes = [name for name, (type_, _) in self._plain.items() if type_ is datetime]
         self._decimals = [name for name, (type_, _) in self._plain.items() if type_ is Decimal and dialect == "sqlite"]
-        name = versioned_name(dialect, table.table_name, table.table_version)
+        name = versioned_name(dialect, table.table_name, version or table.table_version)
         self.sql = sa.Table(name, sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*self.key_names))
         for index in dict.fromkeys(table.indexes):
             sa.Index(index_name(name, index), *(self.sql.c[column] for column in index))

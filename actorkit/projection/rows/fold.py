@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import Any
 
+from msgspec.structs import astuple
+
 from actorkit.journal.protocols import Recorded
+from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.rows.columns import Columns
-from actorkit.projection.table import DeletedKey
+from actorkit.projection.table import DeletedKey, Table, deletes_rows
+
+
+def changes_row(row: Table, function: Callable[..., Any], arguments: Sequence[Any]) -> bool:
+    """Calls the method for ``Deleted``. One that leaves the row as it is keeps the stored rows, and adds none."""
+    if deletes_rows(type(row)):
+        function(row, *arguments)
+        return True
+    before = deepcopy(row)
+    function(row, *arguments)
+    return type(getattr(row, row.key_name)) is DeletedKey or astuple(row) != astuple(before)
 
 
 def fold(
@@ -33,7 +47,11 @@ def fold(
             for record in records:
                 if (found := sources.read(record)) is not None:
                     function, arguments = found
-                    function(row, *arguments)
+                    if record.type != Deleted.event_name:
+                        function(row, *arguments)
+                    elif not changes_row(row, function, arguments):
+                        taken += 1
+                        continue
                     is_changed = type(getattr(row, key)) is not DeletedKey
                     if not is_changed:
                         row, rows, is_deleted = table(**{key: id}), [], True

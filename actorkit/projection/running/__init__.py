@@ -1,6 +1,7 @@
 """Keeps one projection up to date. Start reading at ``projector``.
 
 - ``layout``: creates the tables at the start. ``handler_code``: notices changed handlers.
+- ``builds``: chooses the stored version of a ``Table`` for its code.
 - ``projector``, ``ordered``: apply each event once, shard by shard or in causal order.
 - ``sink``, ``calls``: deliver each event to another system, and hand a shard over without repeating one.
 - ``sink_start``: refuses a sink that was renamed, or has lost its position.

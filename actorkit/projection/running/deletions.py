@@ -12,7 +12,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.extension.stream_starts import Deleted
-from actorkit.projection.database.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, is_passing, parent_key
+from actorkit.projection.database.admin import key_of
+from actorkit.projection.database.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, is_passing
 from actorkit.projection.database.names import versioned_name
 from actorkit.projection.outputs import Output
 from actorkit.projection.rows.columns import is_text
@@ -72,21 +73,11 @@ async def _delete_in_version(db: AsyncConnection, state: sa.Row[Any], deletions:
         if each.stream.partition("/")[0] in types and positions.get(each.shard, each.position) < each.position
     ]
     name = versioned_name(db.dialect.name, state.name, state.version)
-    if ahead and (key := await db.run_sync(_key_of, name, state.events)) is not None:
+    if ahead and (key := await db.run_sync(key_of, name, state.events)) is not None:
         table = sa.table(name, sa.column(key, sa.Text))
         ids = [id for each in ahead if is_text(id := each.stream.partition("/")[2])]
         await db.execute(sa.delete(table).where(table.c[key].in_(ids)))
         await _delete_letters(db, state.name, state.version, ahead)
-
-
-def _key_of(db: sa.Connection, table: str, events: Sequence[str]) -> str | None:
-    """Returns the column that holds the entity's id: the only text in the primary key, apart from a child key."""
-    inspector = sa.inspect(db)
-    if not inspector.has_table(table):
-        return None
-    keys = inspector.get_pk_constraint(table)["constrained_columns"]
-    texts = [c["name"] for c in inspector.get_columns(table) if c["name"] in keys and isinstance(c["type"], sa.String)]
-    return texts[0] if len(texts) == 1 else parent_key(events)
 
 
 async def _delete_letters(

@@ -2,7 +2,8 @@
 
 Earlier rows were then computed by other code than later ones. So each process adds a hash of each handler to the
 ``events`` column of the version's state row. For example, a deploy changes how the handler of ``order/Paid`` rounds.
-The row then has two hashes for that event. This only causes a warning, because the edit may be harmless.
+A ``Table`` then gets a version of its own (see ``builds``). The state row of a ``Projection`` gets two hashes for that
+event, which causes a warning.
 """
 
 from __future__ import annotations
@@ -14,11 +15,14 @@ from typing import Final
 
 from actorkit.analysis.identity import identity_of_handler
 from actorkit.persistence.extension.stream_starts import Deleted
-from actorkit.projection.database.kept import CODE, LISTS_SKIPPED
+from actorkit.projection.database.kept import CODE, LISTS_SKIPPED, SKIPPED, listed_events
 from actorkit.projection.events import Sources
 
 _KIND: Final = f"s{sys.version_info.major}.{sys.version_info.minor}"
-"""Hashes are comparable within one version of Python. Release 0.5.0 hashed bytecode, and its marks lack the ``s``."""
+"""Hashes are comparable within one version of Python. Release 0.5.0 hashed bytecode, and its marks lack the ``s``.
+
+A release that computes other hashes for the same code must use another letter, or its upgrade would rebuild all tables.
+"""
 
 
 class HandlerCode:
@@ -49,6 +53,18 @@ class HandlerCode:
             if is_added and may_have_skipped:
                 marks.add(f"{key}:none")
         return marks.difference(stored)
+
+    def agrees_with(self, stored: Collection[str]) -> bool:
+        """False if a state row's ``events`` show that this code would have computed other rows."""
+        counts = _count_hashes({*stored, *self.missing_marks(stored)})
+        handled = listed_events(stored) | {key.split(":", 2)[2] for key in counts}
+        has_skipped = any(SKIPPED + name in stored for name in self.needs)
+        return max(counts.values()) == 1 and handled <= self._hashes.keys() and not has_skipped
+
+    def can_compare(self, stored: Collection[str]) -> bool:
+        """False if a state row's ``events`` only have hashes of another kind."""
+        kinds = {key.split(":")[1] for key in _count_hashes(stored)}
+        return not kinds or _KIND in kinds
 
 
 def changed_handlers(name: str, version: int, stored: Collection[str]) -> str:

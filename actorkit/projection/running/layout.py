@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection.database import postgres_names
@@ -20,8 +22,10 @@ from actorkit.projection.database.admin import locked, rebuild
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.kept import (
     CURSOR,
+    DECLARED,
     LISTS_SKIPPED,
     STATE,
+    TAKEN_OVER,
     Followed,
     exclusive,
     parent_key,
@@ -31,10 +35,14 @@ from actorkit.projection.database.names import folded, quoted
 from actorkit.projection.database.progress import Progress
 from actorkit.projection.database.views import SwitchFailed, owners, show
 from actorkit.projection.logs.reading import heads_of
-from actorkit.projection.outputs import Output
+from actorkit.projection.outputs import Output, Rows
+from actorkit.projection.rows.kept_rows import KeptRows
+from actorkit.projection.running.builds import current_version, free_version, matching_versions
+from actorkit.projection.running.handler_code import HandlerCode
 
 _log = structlog.get_logger("actorkit.projection")
 
+_IDS_AT_ONCE: Final = 1_000
 _OBJECTS: Final = {
     "sqlite": "SELECT name, type, tbl_name FROM sqlite_master WHERE type != 'trigger' AND lower(name) IN :names",
     "postgresql": """
@@ -76,15 +84,22 @@ class _Plan(NamedTuple):
     """True if a table has been dropped, so that the cursors are past events that it lacks."""
 
 
-async def prepare(store: Store, progress: Progress, output: Output) -> None:
+class _OtherLayout(ConfigurationError):
+    """A stored version has other columns or keys than the declared one."""
+
+
+async def prepare(store: Store, progress: Progress, output: Output, code: HandlerCode | None) -> None:
     """Creates what is missing. The first version is shown at once, and later ones when they have caught up.
 
-    Raises ``ConfigurationError`` if a name is taken, or if a table exists with other columns.
+    For a ``Table``, ``code`` has its handlers, by which this sets ``output.version``. Raises ``ConfigurationError`` if
+    a name is taken, or if a table of a ``Projection`` exists with other columns.
     """
     for subclass, base in output.sources.skipped_subclasses.items():
         why = f"its method for {base} does not get the subclass {subclass}. List it in an @on too"
         _log.warning("projection.skips_subclass", projection=output.name, why=why)
-    await _create_missing(store, progress, output)
+    await _create_missing(store, progress, output, code)
+    if isinstance(output, Rows) and not output.deletes_rows:
+        await _prepare_kept_rows(store, progress, output)
     tables = output.tables.values()
     async with progress.engine.connect() as db:
         names = await db.run_sync(postgres_names.renamed, tables, output.name, output.version)
@@ -92,18 +107,49 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
         postgres_names.translate(progress.engine.sync_engine, tables, output.name, names)
 
 
-async def _create_missing(store: Store, progress: Progress, output: Output) -> None:
+async def _prepare_kept_rows(store: Store, progress: Progress, output: Rows) -> None:
+    async with progress.engine.connect() as db:
+        has_notes = await db.run_sync(_objects, [TAKEN_OVER.name])
+    if not has_notes:
+        async with progress.write_lock, exclusive(progress.engine) as db:
+            await db.run_sync(TAKEN_OVER.create, checkfirst=True)
+    output.kept_rows = KeptRows(store, output.columns, output.version, progress.engine.dialect)
+
+
+async def rebuild_without_cursors(store: Store, progress: Progress, output: Rows, shards: Collection[int]) -> None:
+    """Rebuilds a table that has rows of these shards and no cursor for them, because it would count events twice."""
+    (type,) = output.sources.types
+
+    def has_such_rows(db: sa.Connection) -> bool:
+        missing = set(shards).difference(db.scalars(sa.select(CURSOR.c.shard).where(progress.mine(CURSOR))))
+        with db.scalars(sa.select(output.columns.key).execution_options(yield_per=_IDS_AT_ONCE)) as ids:
+            return any(shard_of(f"{type}/{id}", store.shards) in missing for id in ids)
+
+    async with progress.engine.connect() as db:
+        if not await db.run_sync(has_such_rows):
+            return
+    async with progress.write_lock, exclusive(progress.engine) as db:
+        await db.run_sync(locked, progress.name, progress.version)
+        # Another process may have created the cursors meanwhile.
+        if await db.run_sync(has_such_rows):
+            await db.run_sync(rebuild, progress.name, progress.version)
+            why = "its position was deleted, so it is filled again from the first event"
+            _log.warning("projection.rebuilds", projection=output.name, version=output.version, why=why)
+
+
+async def _create_missing(store: Store, progress: Progress, output: Output, code: HandlerCode | None) -> None:
     # Read first, because a write may wait a long time for SQLite's lock.
     async with progress.engine.connect() as db:
         try:
-            if not any(await db.run_sync(_plan, output, journal_id(store))):
+            if not any(await db.run_sync(_best_plan, output, journal_id(store), code)):
                 return
         except ConfigurationError:
             pass  # Another process may be halfway through its own start. The check is repeated under the lock.
     skips_history = output.telling is not None and not output.telling.everything
     heads = await heads_of(store) if skips_history else {}
     async with progress.write_lock, exclusive(progress.engine) as db:
-        plan = await db.run_sync(_plan, output, journal_id(store))
+        plan = await db.run_sync(_best_plan, output, journal_id(store), code)
+        progress = Progress(progress.engine, output.name, output.version, progress.write_lock)
         if plan.is_new and skips_history:
             await progress.add(db, heads)
         await db.run_sync(_carry_out, plan, progress, output)
@@ -115,6 +161,8 @@ async def _create_missing(store: Store, progress: Progress, output: Output) -> N
         )
         database = repr(progress.engine.url)
         _log.warning("projection.skips_history", projection=output.name, database=database, records=skipped, why=why)
+    if plan.is_new and isinstance(output, Rows) and output.version != output.declared_version:
+        _log.info("projection.builds_version", projection=output.name, version=output.version)
     if plan.rebuilds and not _rebuild_may_lose_rows(plan, output):
         why = "a table of it was dropped, so all its tables are filled again from the first event"
         _log.warning("projection.rebuilds", projection=output.name, version=output.version, why=why)
@@ -126,8 +174,29 @@ def json_columns_of(db: sa.Connection, table: str, convertible: Mapping[str, str
     return {name: type for name, type in convertible.items() if name in stored and stored[name].type.lower() == "json"}
 
 
-def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
+def _best_plan(db: sa.Connection, output: Output, journal: str, code: HandlerCode | None) -> _Plan:
+    """A ``Table`` continues a stored version that has its code and its columns, or else gets a new one."""
     versions = db.execute(sa.select(STATE).where(STATE.c.name == output.name)).all()
+    if code is None or not isinstance(output, Rows):
+        return _plan(db, output, journal, versions)
+    declared = output.declared_version
+    if (current := current_version(versions, declared)) is not None:
+        _check_tables(output, current)
+    for row in matching_versions(versions, declared, code):
+        output.use_version(row.version)
+        with suppress(_OtherLayout):
+            return _plan(db, output, journal, versions)
+    output.use_version(free_version(versions, declared))
+    plan = _plan(db, output, journal, versions)
+    # Without the hashes, another release that starts now would take this version for its own.
+    marks = code.missing_marks(plan.state["events"])
+    if output.version != declared:
+        marks.add(f"{DECLARED}{declared}")
+    plan.state["events"] = sorted({*plan.state["events"], *marks})
+    return plan
+
+
+def _plan(db: sa.Connection, output: Output, journal: str, versions: Sequence[sa.Row[Any]]) -> _Plan:
     row = next((each for each in versions if each.version == output.version), None)
     if row is not None:
         _check_kind(output, row)
@@ -215,15 +284,19 @@ def _stop_until_rebuilt(db: sa.Connection, progress: Progress) -> None:
     db.execute(sa.update(STATE).where(progress.mine(STATE)).values(stopped))
 
 
-def _check_kind(output: Output, row: sa.Row[Any]) -> None:
+def _check_tables(output: Output, row: sa.Row[Any]) -> None:
     if row.tables and not any(name in output.tables for name in row.tables):
         raise ConfigurationError(
-            f"Version {output.version} of a projection named {output.name} already exists with other tables "
+            f"Version {row.version} of a projection named {output.name} already exists with other tables "
             f"({', '.join(row.tables)}). Give this one another name=..., or raise the version of its class."
         )
+
+
+def _check_kind(output: Output, row: sa.Row[Any]) -> None:
+    _check_tables(output, row)
     # The `projection resume` of earlier releases empties the events.
     if row.events and parent_key(row.events) != parent_key(output.events):
-        raise ConfigurationError(
+        raise _OtherLayout(
             f"Version {output.version} of projection {output.name} was built with other key() and child_key() fields. "
             "To change them, raise the version of its class."
         )
@@ -317,7 +390,7 @@ def _check_columns(db: sa.Connection, output: Output, table: sa.Table, json_colu
         elif found.not_null and column.nullable and column.name not in json_columns and declared != "JSON":
             changes.append(f"{column.name} is NOT NULL and is now optional")
     if changes:
-        raise ConfigurationError(
+        raise _OtherLayout(
             f"Table {table.name} of projection {output.name} exists with other columns ({'; '.join(changes)}). Raise "
             "the version of its class."
         )
@@ -343,7 +416,7 @@ def _missing_indexes(
             continue
         if any(column in json_columns for column in columns):
             if dialect == "postgresql" and any(json_columns.get(each) in ("date", "datetime") for each in columns):
-                raise ConfigurationError(
+                raise _OtherLayout(
                     f"Table {table.name} stores a date of the index on {', '.join(columns)} as JSON, which PostgreSQL "
                     "cannot index. Raise the version of its class."
                 )

@@ -310,6 +310,8 @@ class Projector:
 
     def _warn_of_removal(self, pages: Sequence[Page]) -> None:
         """Retention does not wait for projections. Warns once if it may have removed events before they were read."""
+        if self._output.kept_rows is not None and self._output.kept_rows.has_predecessor:
+            return
         for record in _records(pages):
             type = self._output.sources.type_of(record) if record.type == Deleted.event_name else None
             keep = None if type is None else type.cls.__keep__

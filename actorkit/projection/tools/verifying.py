@@ -24,9 +24,12 @@ from actorkit.journal.reading.listing import all_streams
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
-from actorkit.projection.database.kept import CURSOR, LETTER, WAITING
+from actorkit.persistence.extension.stream_starts import Deleted
+from actorkit.projection.database.kept import CURSOR, LETTER, STATE, WAITING
 from actorkit.projection.events import EventHandler, Sources, cause_of
 from actorkit.projection.rows.columns import Columns
+from actorkit.projection.running.builds import current_version, free_version, matching_versions
+from actorkit.projection.running.handler_code import HandlerCode
 from actorkit.projection.running.health import stored_problem
 from actorkit.projection.running.layout import json_columns_of
 from actorkit.projection.table import DeletedKey, Table, deletes_rows
@@ -92,28 +95,30 @@ async def verify_table(
 async def _verify(
     store: Store, engine: AsyncEngine, table: type[Table], progress: Callable[[str, int, int], None], delay_max_s: float
 ) -> tuple[int, int, list[str]]:
-    (entity_type,) = Sources(table, table.handlers, () if table.entity is None else (table.entity,)).types.values()
-    columns = Columns(table, engine.dialect.name)
+    sources = Sources(table, table.handlers, () if table.entity is None else (table.entity,))
+    (entity_type,) = sources.types.values()
+    version = await _stored_version(engine, table, sources)
+    columns = Columns(table, engine.dialect.name, (), version)
     async with engine.connect() as db:
         as_json = await db.run_sync(json_columns_of, columns.sql.name, columns.convertible)
-    columns = Columns(table, engine.dialect.name, as_json)
+    columns = Columns(table, engine.dialect.name, as_json, version)
     heads = {each.shard: each.head for each in await store.status()}
     streams: dict[int, list[str]] = {shard: [] for shard in range(store.shards)}
     last = ""
     while page := await all_streams(store, entity_type.name, after=last, limit=10_000):
         for last in page:
             streams[shard_of(last, store.shards)].append(last)
-    problem = await stored_problem(store, engine, table.table_name, table.table_version)
-    wrong = [f"{table.table_name} {table.table_version} is stopped: {problem}"] if problem else []
+    problem = await stored_problem(store, engine, table.table_name, version)
+    wrong = [f"{table.table_name} {version} is stopped: {problem}"] if problem else []
     made = _made if table.__child_key__ is None else _made_children
     compared, left_out, total = 0, 0, sum(map(len, streams.values()))
     left = [shard for shard, names in streams.items() if names]
     for pauses_left in range(math.ceil(delay_max_s / _AGAIN_S), -1, -1):
         for shard in list(left):
-            cursor = await _cursor(engine, table, shard)
+            cursor = await _cursor(engine, table, version, shard)
             if cursor < heads[shard]:
                 continue
-            aside, dropped = await _put_aside(engine, table)
+            aside, dropped = await _put_aside(engine, table, version)
             names = [name for name in streams[shard] if name not in aside]
             faults: list[tuple[str, str]] = []
             expected: dict[str, dict[Any, _Row]] = {}
@@ -126,11 +131,12 @@ async def _verify(
                     faults += await _differences(engine, columns, expected)
                     expected = {}
                     held = 0
-            if cursor != await _cursor(engine, table, shard):
+            if cursor != await _cursor(engine, table, version, shard):
                 continue
             left.remove(shard)
             early = {name for name in dict(faults) if deletes_rows(table) and await _deleted_after(store, name, cursor)}
-            wrong += [f"{name}: {fault}" for name, fault in faults if name not in early]
+            kept = {name for name in dict(faults) if not deletes_rows(table) and await _has_lost_events(store, name)}
+            wrong += [f"{name}: {fault}" for name, fault in faults if name not in early | kept]
             compared += len(names)
             left_out += len(streams[shard]) - len(names)
             progress("compared", compared + left_out, total)
@@ -144,6 +150,21 @@ async def _verify(
         store, engine, columns, entity_type.name, {name for some in streams.values() for name in some}
     )
     return compared, left_out, wrong
+
+
+async def _stored_version(engine: AsyncEngine, table: type[Table], sources: Sources) -> int:
+    """Returns the version that this code has computed. Code that has not run yet is compared with what readers see."""
+    async with engine.connect() as db:
+        versions = (await db.execute(sa.select(STATE).where(STATE.c.name == table.table_name))).all()
+    matching = matching_versions(versions, table.table_version, HandlerCode(sources))
+    for row in (*matching, current_version(versions, table.table_version)):
+        if row is not None:
+            return int(row.version)
+    return free_version(versions, table.table_version)
+
+
+async def _has_lost_events(store: Store, stream: str) -> bool:
+    return any(first.sequence > 1 for first in await store.read_stream(stream, after=0, limit=1))
 
 
 async def _without_entity(
@@ -186,9 +207,14 @@ async def _made(columns: Columns, id: str, events: _Events) -> dict[Any, _Row]:
     table = columns.row
     row, rows, exists = table(**{table.key_name: id}), dict[Any, _Row](), False
     async for handler, event, record in events:
+        before = None
+        if isinstance(event, Deleted):
+            before = _comparable(row)
         handler.function(*(row, event, cause_of(record)) if handler.wants_cause else (row, event))
         if isinstance(getattr(row, table.key_name), DeletedKey):
             row, rows, exists = table(**{table.key_name: id}), {}, False
+            continue
+        if before is not None and before.shown == _comparable(row).shown:
             continue
         columns.in_utc(row)
         exists = True
@@ -235,8 +261,8 @@ def _comparable(row: Table) -> _Row:
     return _Row(msgspec.to_builtins(row, str_keys=True, enc_hook=models.shown), canonical(msgspec.structs.astuple(row)))
 
 
-async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
-    own = sa.and_(CURSOR.c.name == table.table_name, CURSOR.c.version == table.table_version, CURSOR.c.shard == shard)
+async def _cursor(engine: AsyncEngine, table: type[Table], version: int, shard: int) -> int:
+    own = sa.and_(CURSOR.c.name == table.table_name, CURSOR.c.version == version, CURSOR.c.shard == shard)
     async with engine.connect() as db:
         return (await db.execute(sa.select(CURSOR.c.position).where(own))).scalar() or 0
 
@@ -259,9 +285,9 @@ async def _differences(
     ]
 
 
-async def _put_aside(engine: AsyncEngine, table: type[Table]) -> tuple[set[str], set[tuple[str, int]]]:
+async def _put_aside(engine: AsyncEngine, table: type[Table], version: int) -> tuple[set[str], set[tuple[str, int]]]:
     """Entities of which an event waits, and the events that were dropped."""
-    own = sa.and_(LETTER.c.name == table.table_name, LETTER.c.version == table.table_version)
+    own = sa.and_(LETTER.c.name == table.table_name, LETTER.c.version == version)
     async with engine.connect() as db:
         letters = (await db.execute(sa.select(LETTER.c.stream, LETTER.c.sequence, LETTER.c.state).where(own))).all()
     return (
