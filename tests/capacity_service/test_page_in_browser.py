@@ -331,6 +331,12 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         browser = await stack.enter_async_context(chromium())
         page, faults = await open_page(browser, re.search(r"Open (\S+)", terminal)[1])
         await expect(page.locator("#nodes .badge")).to_have_text(["up"] * 3)
+        slots = [f"2030-08-{day:02}" for day in range(1, 32)]
+        rpc = f"http://127.0.0.1:{port}/rpc"
+        await page.request.post(f"{rpc}/pools", data={"pool_id": "beach-hotel", "slots": dict.fromkeys(slots, 6)})
+        for first, nights in ((0, 9), (2, 14), (6, 3), (7, 7), (7, 2), (8, 12), (13, 4), (18, 7), (21, 2), (22, 7)):
+            await page.request.post(f"{rpc}/reserve", data={"pool_id": "beach-hotel", "slots": slots[first:][:nights]})
+        await expect(page.locator(".glance")).to_contain_text("1 sold out")
         command = shlex.split(await page.locator("#replay").inner_text())
         assert shlex.join(command) in terminal
         await start(*command[command.index("replay") :])
