@@ -41,7 +41,7 @@ SUBJECTS = {
     "http": ("http_reserve", "http_remote_reserve", "availability", "generated_route", "broadcast"),
     "recovery": ("fail_over", "start", "many_entities", "recovery", "large_pool"),
     "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),
-    "tables": ("tables", "rebuild", "ordered_rebuild"),
+    "tables": ("tables", "rebuild", "ordered_rebuild", "table_costs"),
     "storage": ("retention", "archive"),
     "operations": ("diff", "console", "tracing"),
     "cluster": ("remote_ask", "remote_region"),

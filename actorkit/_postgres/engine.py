@@ -143,6 +143,13 @@ class _Loan(_Watched):
             )
         return _Statement(self, await self.watch(self._inner.prepare(query, name="", **options)))
 
+    async def set_type_codec(self, typename: str, **options: Any) -> None:
+        """SQLAlchemy sets the same codecs for each loan. Each time, asyncpg would look up all array types again."""
+        decoder = getattr(options["decoder"], "__qualname__", "")
+        if not decoder.startswith("PGDialect") or self._session.codecs.get(typename) != decoder:
+            await self.watch(self._inner.set_type_codec(typename, **options))
+            self._session.codecs[typename] = decoder
+
     def transaction(self, **options: Any) -> _Transaction:
         self._backend = None if self._session.pooled else self._backend
         return _Transaction(self, self._inner.transaction(**options))

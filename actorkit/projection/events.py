@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypeVar, get_args, get_type_hints
+from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -103,6 +103,7 @@ class EventHandler(msgspec.Struct, frozen=True):
     wants_cause: bool
     when: Callable[[Any], bool] | None
     children: Children = Children()
+    many: bool = False
 
 
 def on(
@@ -112,6 +113,7 @@ def on(
     each: Callable[[E], Iterable[Any]] | None = None,
     replace: bool = False,
     all_children: bool = False,
+    many: bool = False,
 ) -> Callable[[F], F]:
     """Marks a projection method as the handler of some events.
 
@@ -129,6 +131,8 @@ def on(
             event. The method is called once for each item, as `(self, event, item)` and optionally the `Cause`.
         replace: Delete all of the entity's rows before the rows that `child` names begin.
         all_children: Call the method for each row that the entity has.
+        many: In a `Projection`, call the method with a list of events and, optionally, a list of their causes. Each
+            entity's events keep their order. If the call fails, it is undone and repeated for one event at a time.
 
     Raises:
         DeclarationError: The method is already marked with `@on`, or the options contradict each other.
@@ -144,6 +148,7 @@ def on(
             )
         marked: Any = function
         marked.on_children = Children(child, each, replace, all_children)
+        marked.on_many = many
         marked.on_events, marked.on_when = events, when
         return function
 
@@ -174,6 +179,11 @@ def handlers_of(
                     f"The @on of {cls.__qualname__}.{name} needs child= or all_children=True if its class is a Table "
                     "with a child_key(), and only then. Correct one of the two."
                 )
+            if member.on_many and not gets_database:
+                raise DeclarationError(
+                    f"The @on of {cls.__qualname__}.{name} has many=True, but only a Projection's method can take a "
+                    "list of events. Remove the option."
+                )
             gets_item = children.each is not None
             parameters = len(signature_of(member).parameters) - 1 - gets_database - gets_item
             if parameters not in (1, 2) or inspect.iscoroutinefunction(member) is not waits:
@@ -184,7 +194,7 @@ def handlers_of(
                 )
             wants_cause = parameters == 2
             _check_annotations(f"{cls.__qualname__}.{name}", member, event, 2 + gets_item if wants_cause else None)
-            found[event] = EventHandler(member, wants_cause, member.on_when, children)
+            found[event] = EventHandler(member, wants_cause, member.on_when, children, member.on_many)
     if not found:
         raise DeclarationError(
             f"{cls.__qualname__} has no method marked with @on, so it would receive no event. Add one."
@@ -199,6 +209,8 @@ def _check_annotations(name: str, member: Any, event: type[Event], cause_at: int
     except NameError:
         return  # those of a class within a function
     parameters = list(signature_of(member).parameters)
+    if member.on_many:
+        hints = _items_of(name, {each: hints[each] for each in parameters[1:-1] if each in hints})
     taken = hints.get(parameters[1], event)
     if event not in (get_args(taken) or (taken,)) and not (isinstance(taken, type) and issubclass(event, taken)):
         raise DeclarationError(
@@ -210,6 +222,17 @@ def _check_annotations(name: str, member: Any, event: type[Event], cause_at: int
         raise DeclarationError(
             f"{name} gets the Cause as its {nth} argument, not {hints[parameters[cause_at]]}. Correct the annotation."
         )
+
+
+def _items_of(name: str, hints: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the ``X`` of each parameter that is a ``list[X]``."""
+    for hint in hints.values():
+        origin = get_origin(hint) or hint
+        if not (isinstance(origin, type) and issubclass(list, origin)):
+            raise DeclarationError(
+                f"{name} has many=True, so it gets lists, but a parameter is annotated as {hint}. Use list[...]."
+            )
+    return {parameter: get_args(hint)[0] for parameter, hint in hints.items() if get_args(hint)}
 
 
 class Handled(NamedTuple):

@@ -28,6 +28,7 @@ from actorkit.projection.database.progress import Progress
 from actorkit.projection.logs.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.outputs import Output, Rows, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
+from actorkit.projection.running.feed import Feed
 from actorkit.projection.running.layout import prepare, rebuild_without_cursors
 from actorkit.projection.running.ordered import OrderedProjector
 from actorkit.projection.running.projector import Projector
@@ -40,6 +41,9 @@ from actorkit.write_tokens import Scope, token_of
 _DEADLINE_S: Final = 2.0
 _STARTS: Final = 5
 """Attempts to create tables."""
+
+_open: dict[Projections, ProjectionHost | None] = {}
+"""The ``Projections`` of this process that are open, oldest first, each with its node."""
 
 
 def _projector_class(output: Output) -> type[Projector]:
@@ -115,7 +119,8 @@ class Projections:
             raise ConfigurationError(
                 "Two of these projections have the same name. Give one of them another with name=...."
             )
-        self._outputs = dict(zip(projections, outputs, strict=True))
+        self._outputs: dict[object, Output] = dict(zip(projections, outputs, strict=True))
+        self._feed = Feed(self._journal, settings.poll_s)
         self._life = LifeCycle("Projections", ConfigurationError)
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
         """The databases that the node's console shows."""
@@ -127,6 +132,26 @@ class Projections:
         self._progress[output.name] = progress
         source = self._source_of(self._node, output)
         self._projectors[output.name] = _projector_class(output)(source, progress, output, self._settings)
+
+    @staticmethod
+    def of(system: ProjectionHost) -> Projections:
+        """Returns the open `Projections` of a system, such as those of `actorkit node --projections`.
+
+        Call it in a route or a task, because the node opens them after it has built the application.
+
+        Args:
+            system: The `ActorSystem`. If several `Projections` are open on it, the result is the first of them.
+
+        Raises:
+            ConfigurationError: None are open on this system.
+        """
+        for projections, node in _open.items():
+            if node is system:
+                return projections
+        raise ConfigurationError(
+            "No Projections are open on this system. Give `actorkit node` the options --projections and --database, "
+            "and call Projections.of() in a route, not while the application is built."
+        )
 
     def _source_of(self, node: ProjectionHost | None, output: Output) -> EventSource:
         # A read-only system serves no shards.
@@ -159,10 +184,13 @@ class Projections:
                 projector.health.read_code()
                 await asyncio.sleep(0)
             await self._prepare()
+            opened.push_async_callback(self._feed.close)
             opened.push_async_callback(self._close_projectors)
             with detached():
                 for projector in self._projectors.values():
-                    projector.start()
+                    projector.start(self._feed)
+            _open[self] = self._node
+            opened.callback(_open.pop, self)
             self._shown_in.append(self.engine)
             opened.callback(self._shown_in.remove, self.engine)
         return self
@@ -235,7 +263,7 @@ class Projections:
 
     async def caught_up(
         self,
-        projection: type[Table] | Projection | AtLeastOnce,
+        projection: type[Table | Projection | AtLeastOnce] | Projection | AtLeastOnce,
         token: str | None = None,
         *,
         deadline_s: float | None = None,
@@ -246,7 +274,7 @@ class Projections:
         dead letters or the events behind them. The token `*` covers all writes, and does not wait for the deploy.
 
         Args:
-            projection: One of the projections that were passed in.
+            projection: One of the projections that were passed in, or its class.
             token: The token of an `actorkit.writes` block, from any process.
             deadline_s: The longest wait, in seconds. The default is 2 with a token, and no limit without one.
 
@@ -267,11 +295,13 @@ class Projections:
         if scope.shards:
             await projector.reached(scope, "the writes", _DEADLINE_S if deadline_s is None else deadline_s)
 
-    async def problem(self, projection: type[Table] | Projection | AtLeastOnce, *, deadline_s: float = 10.0) -> str:
+    async def problem(
+        self, projection: type[Table | Projection | AtLeastOnce] | Projection | AtLeastOnce, *, deadline_s: float = 10.0
+    ) -> str:
         """Checks whether a projection needs an operator. Dead letters count as a problem.
 
         Args:
-            projection: One of the projections that were passed in.
+            projection: One of the projections that were passed in, or its class.
             deadline_s: The longest wait for the retries of dead letters that follow a start.
 
         Returns:
@@ -281,7 +311,7 @@ class Projections:
 
     async def reached(
         self,
-        projection: type[Table] | Projection | AtLeastOnce,
+        projection: type[Table | Projection | AtLeastOnce] | Projection | AtLeastOnce,
         id: str,
         *,
         entity: type[Any] | None = None,
@@ -290,7 +320,7 @@ class Projections:
         """Waits until a projection has processed an entity's current events. Use it to read your own writes.
 
         Args:
-            projection: One of the projections that were passed in.
+            projection: One of the projections that were passed in, or its class.
             id: The entity's id.
             entity: The entity's class. Required if the projection reads several.
             deadline_s: The longest wait, in seconds.
@@ -310,7 +340,11 @@ class Projections:
         scope = Scope(token_of(pid), types, self._journal.shards)
         await self._projectors[output.name].reached(scope, f"all events of {pid}", deadline_s)
 
-    def _output(self, projection: type[Table] | Projection | AtLeastOnce) -> Output:
+    def _output(self, projection: Any) -> Output:
+        # `actorkit node` makes the instances, so a route knows only the class.
+        instances = [each for each in self._outputs if type(each) is projection]
+        if len(instances) == 1:
+            return self._outputs[instances[0]]
         if projection not in self._outputs:
             raise ConfigurationError(
                 f"{projection!r} is not one of the running projections, which are {list(self._outputs)}."

@@ -14,7 +14,9 @@ class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     poll_s: float = 0.02
-    """The interval between checks for new events."""
+    """The interval between checks for new events. After a large batch, tables wait up to 0.1 s instead, unless a caller
+    in their process waits for them.
+    """
 
     letters_max: int = 1_000
     """The number of dead letters at which a projection stops taking new events, until there are fewer."""

@@ -5,14 +5,48 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-from actorkit.projection.database.kept import CURSOR, STATE, Followed, upsert
+from actorkit.projection.database.kept import CURSOR, LETTER, STATE, WAITING, Followed, upsert
 from actorkit.projection.logs.cursors import BrokenLog, Cursor
 from actorkit.projection.logs.reading import Page
+
+_POSITION: Final = sa.cast(CURSOR.c.shard, sa.Text) + " " + sa.cast(CURSOR.c.position, sa.Text)
+_POSITIONS: Final = sa.func.aggregate_strings(_POSITION, " ")
+_MOVE_IN_SQLITE: Final = """
+    UPDATE actorkit_cursor SET position = ?5, digest = ?6, mover = ?7
+    WHERE name = ?1 AND version = ?2 AND shard = ?3 AND position = ?4"""
+_MOVE_IN_POSTGRES: Final = """
+    UPDATE actorkit_cursor AS stored SET position = moved.until, digest = moved.digest, mover = moved.mover
+    FROM (
+        SELECT asked.* FROM unnest($1::text[], $2::int[], $3::int[], $4::bigint[], $5::bigint[], $6::text[], $7::text[])
+            AS asked(name, version, shard, position, until, digest, mover)
+        JOIN actorkit_cursor USING (name, version, shard, position)
+        ORDER BY name, shard FOR NO KEY UPDATE OF actorkit_cursor) AS moved
+    WHERE (stored.name, stored.version, stored.shard) = (moved.name, moved.version, moved.shard)"""
+"""Locks the cursors in order, so that two processes cannot deadlock."""
+_READ_MOVED: Final = (
+    sa.select(
+        CURSOR.c.name,
+        _POSITIONS,
+        sa.select(STATE.c.events).filter_by(name=CURSOR.c.name, version=CURSOR.c.version).scalar_subquery(),
+        sa.exists().where(LETTER.c.name == CURSOR.c.name, LETTER.c.state.in_(WAITING)),
+    )
+    .where(CURSOR.c.name.in_(sa.bindparam("names")), CURSOR.c.mover.like(sa.bindparam("mover")))
+    .group_by(CURSOR.c.name, CURSOR.c.version)
+)
+
+
+class Moved(NamedTuple):
+    """The pages that a projection's cursors have passed. If there are none, the other fields say nothing."""
+
+    pages: list[Page]
+    events: list[str]
+    """The events that any release of the projection handles."""
+    may_have_letters: bool
 
 
 class Progress:
@@ -28,17 +62,10 @@ class Progress:
         # Building a statement takes longer than running it. Cursors are read as one text, because SQLite's driver
         # competes with the event loop for the interpreter lock on each row.
         mine = self.mine(CURSOR)
-        position = sa.cast(CURSOR.c.shard, sa.Text) + " " + sa.cast(CURSOR.c.position, sa.Text)
-        positions = sa.func.aggregate_strings(position, " ")
         self._read_events = sa.select(STATE.c.events).where(self.mine(STATE))
-        events = self._read_events.scalar_subquery()
-        self._read_positions = sa.select(positions).where(mine)
-        cursor = position + " " + CURSOR.c.mover + " " + CURSOR.c.digest
+        self._read_positions = sa.select(_POSITIONS).where(mine)
+        cursor = _POSITION + " " + CURSOR.c.mover + " " + CURSOR.c.digest
         self._read_cursors = sa.select(sa.func.aggregate_strings(cursor, ",")).where(mine)
-        self._read_moved = sa.select(positions, events).where(mine, CURSOR.c.mover.like(sa.bindparam("mover")))
-        self._update = sa.update(CURSOR).where(
-            mine, CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("after")
-        )
 
     def mine(self, table: sa.Table) -> sa.ColumnElement[bool]:
         """The condition for this version's rows in a bookkeeping table."""
@@ -98,22 +125,6 @@ class Progress:
                 await self.add(db, new)
         return cursors | dict.fromkeys(new, Cursor(0))
 
-    async def move(self, db: AsyncConnection, pages: Sequence[Page]) -> tuple[list[Page], list[str]]:
-        """Moves the cursors past these pages, unless another process has moved them.
-
-        Returns the pages that were passed, and the events that any release of the projection handles.
-        """
-        token = secrets.token_hex(8)
-        # Sorted, so that two processes cannot deadlock.
-        rows = [
-            _row(shard, after.position, last, token)
-            for shard, after, last, _ in sorted(pages, key=lambda page: page.shard)
-        ]
-        await db.execute(self._update, rows)
-        positions, events = (await db.execute(self._read_moved, {"mover": f"{token}/%"})).one()
-        moved = _positions_in(positions)
-        return [page for page in pages if page.shard in moved], events or []
-
     async def lock(self, db: AsyncConnection, shard: int) -> int:
         """Keeps others from moving a cursor until the transaction ends, and returns its position."""
         this = self.mine(CURSOR), CURSOR.c.shard == shard
@@ -121,10 +132,14 @@ class Progress:
         return await db.scalar(sa.select(CURSOR.c.position).where(*this)) or 0
 
     async def set_digests(self, cursors: Mapping[int, Cursor]) -> None:
-        rows = [_row(shard, at.position, at, "") for shard, at in sorted(cursors.items())]
+        rows = [
+            {"this": shard, "at": at.position, "digest": at.digest_column, "mover": at.mover("")}
+            for shard, at in sorted(cursors.items())
+        ]
+        unmoved = self.mine(CURSOR), CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("at")
         async with self.writing() as db:
             # ``Cursor.ahead`` changes while the position stays, and must not be overwritten.
-            await db.execute(self._update.where(CURSOR.c.digest.not_like("% %")), rows)
+            await db.execute(sa.update(CURSOR).where(*unmoved, CURSOR.c.digest.not_like("% %")), rows)
 
     async def stop(self, broken: BrokenLog, problem: str) -> None:
         """Stops the projection in all processes until it is rebuilt. Does nothing if the cursor is out of date."""
@@ -138,9 +153,27 @@ class Progress:
                 await db.execute(sa.update(STATE).where(self.mine(STATE)).values(journal=journal, problem=problem))
 
 
-def _row(shard: int, after: int, at: Cursor, token: str) -> dict[str, Any]:
-    values = {"position": at.position, "digest": at.digest_column, "mover": at.mover(token)}
-    return {"this": shard, "after": after, **values}
+async def move_cursors(db: AsyncConnection, batches: Mapping[Progress, Sequence[Page]]) -> dict[Progress, Moved]:
+    """Moves the cursors of several projections past their pages, unless another process has moved them."""
+    token = secrets.token_hex(8)
+    rows = [
+        (progress.name, progress.version, shard, after.position, last.position, last.digest_column, last.mover(token))
+        for progress, pages in batches.items()
+        for shard, after, last, _ in pages
+    ]
+    if db.dialect.name == "postgresql":
+        await db.exec_driver_sql(_MOVE_IN_POSTGRES, tuple(zip(*rows, strict=True)))
+    else:
+        await db.exec_driver_sql(_MOVE_IN_SQLITE, rows)
+    # A statement of its own, so that it sees what the cursors' last holder has committed.
+    by_name = {progress.name: progress for progress in batches}
+    found = await db.execute(_READ_MOVED, {"names": [*by_name], "mover": f"{token}/%"})
+    moves = dict.fromkeys(batches, Moved([], [], False))
+    for name, positions, events, has_letters in found:
+        shards = _positions_in(positions)
+        pages = [page for page in batches[by_name[name]] if page.shard in shards]
+        moves[by_name[name]] = Moved(pages, events or [], has_letters)
+    return moves
 
 
 def covers(positions: Mapping[int, int], heads: Mapping[int, int]) -> bool:

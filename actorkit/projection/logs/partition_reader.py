@@ -10,6 +10,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Store
 from actorkit.projection.logs.cursors import Cursor
 from actorkit.projection.logs.reading import Page, ShardReader
+from actorkit.projection.logs.shared_reads import SharedReads
 
 _PATIENCE_S: Final = 0.1
 """A read that takes longer goes on in the background, and joins a later batch."""
@@ -20,14 +21,19 @@ class PartitionReader:
     """Does the work of a ``ShardReader``. The partitions that it reads get equal shares of a batch."""
 
     def __init__(
-        self, store: Store, records_max: int, partitions: int, mark_of: Callable[[int], object] = lambda _: object()
+        self,
+        store: Store,
+        records_max: int,
+        partitions: int,
+        mark_of: Callable[[int], object] = lambda _: object(),
+        shared: SharedReads | None = None,
     ) -> None:
         """A partition in which nothing was found is read again only when its cursors or its ``mark_of`` change."""
         self._mark_of = mark_of
         self._marks: dict[int, object] = {}
         """The cursors and the mark of each partition before its last read, unless that has failed or found records."""
         self._records_max = records_max
-        self._readers = [ShardReader(store, records_max) for _ in range(partitions)]
+        self._readers = [ShardReader(store, records_max, shared) for _ in range(partitions)]
         self._reads: dict[int, asyncio.Task[list[Page]]] = {}
         self._retry_at_s = [0.0] * partitions
         self.problems: dict[int, str] = {}

@@ -17,6 +17,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Gap, gaps_in
 from actorkit.projection.logs.cursors import BrokenLog, Cursor, check_record, check_removed, digest_of
+from actorkit.projection.logs.shared_reads import SharedReads
 
 
 class Page(NamedTuple):
@@ -42,23 +43,27 @@ async def oldest_unread(store: Store, positions: Mapping[int, int], heads: Mappi
     return min((record.time_us for record in found), default=None)
 
 
-async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+async def read_pages(
+    store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int], shared: SharedReads | None = None
+) -> list[Page]:
     """Reads the shards of ``until`` from their cursors up to these positions, and on to the end of a gap there.
 
     Raises ``BrokenLog``.
     """
     try:
-        return await _read_pages(store, cursors, until)
+        return await _read_pages(store, cursors, until, shared or store)
     except BrokenLog as broken:
         # A fail-over between reading the heads and reading the log looks like a gap.
         if (await heads_of(store, [broken.shard])).get(broken.shard, 0) < until[broken.shard]:
             raise JournalUnavailable(f"Shard {broken.shard} became shorter while it was read. Retry.") from broken
-    return await _read_pages(store, cursors, until)
+    return await _read_pages(store, cursors, until, store)
 
 
-async def _read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+async def _read_pages(
+    store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int], reads: SharedReads | Store
+) -> list[Page]:
     ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
-    read = await store.read_logs(ranges) if ranges else []
+    read = await reads.read_logs(ranges) if ranges else []
     found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
     short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
     gaps = await gaps_in(store, short)
@@ -123,8 +128,9 @@ class ShardReader:
     problems: Mapping[int, str] = MappingProxyType({})
     """As for ``PartitionReader``. This reader waits for all its shards, and raises its errors."""
 
-    def __init__(self, store: Store, records_max: int) -> None:
+    def __init__(self, store: Store, records_max: int, shared: SharedReads | None = None) -> None:
         self._store = store
+        self._shared = shared
         self.records_max = records_max
         self._first = 0
         """The shard that the next batch begins with, so that none starves."""
@@ -159,7 +165,8 @@ class ShardReader:
 
     async def _read(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
         left, until = self.records_max, dict[int, int]()
-        behind = [each for each in await self._store.status(shards) if each.head > cursors[each.shard].position]
+        statuses = await (self._shared or self._store).status(shards)
+        behind = [each for each in statuses if each.head > cursors[each.shard].position]
         for status in sorted(behind, key=lambda each: (each.shard < self._first, each.shard)):
             if left <= 0:
                 break
@@ -167,4 +174,4 @@ class ShardReader:
             until[status.shard] = min(status.head, after + left)
             left -= until[status.shard] - after
             self._first = status.shard + 1
-        return await read_pages(self._store, cursors, until)
+        return await read_pages(self._store, cursors, until, self._shared)

@@ -36,7 +36,12 @@ class RowStore:
         if version is not None:
             wanted = sa.tuple_(key, version).in_(sa.select(key, sa.func.max(version)).where(wanted).group_by(key))
         self._read_newest = sa.select(table).where(wanted)
-        self._upsert = str(upsert(dialect.name, table).compile(dialect=dialect))
+        insert = upsert(dialect.name, table)
+        if self._has_arrays:
+            # One statement with an array for each column takes half the time of one statement for each row.
+            arrays = [sa.bindparam(each.name, type_=sa.ARRAY(each.type, dimensions=1)) for each in table.columns]
+            insert = insert.from_select(table.columns.keys(), sa.select(*map(sa.func.unnest, arrays)))
+        self._upsert = str(insert.compile(dialect=dialect))
         self._encoders = {each.name: each.type.dialect_impl(dialect).bind_processor(dialect) for each in table.columns}
         """The conversion for the driver that each column needs, if any, in the order of the upsert's parameters."""
 
@@ -49,7 +54,10 @@ class RowStore:
 
     async def upsert(self, db: AsyncConnection, rows: Sequence[Mapping[str, Any]]) -> None:
         columns = [self._encoded(name, map(itemgetter(name), rows)) for name in self._encoders]
-        await db.exec_driver_sql(self._upsert, list(zip(*columns, strict=True)))
+        if self._has_arrays:
+            await db.exec_driver_sql(self._upsert, tuple(map(list, columns)))
+        else:
+            await db.exec_driver_sql(self._upsert, list(zip(*columns, strict=True)))
 
     def _parameters(self, ids: Iterable[str]) -> dict[str, Any]:
         if self._has_arrays:

@@ -3,6 +3,7 @@
 - ``layout``: creates the tables at the start. ``handler_code``: notices changed handlers.
 - ``builds``: chooses the stored version of a ``Table`` for its code.
 - ``projector``, ``ordered``: apply each event once, shard by shard or in causal order.
+- ``feed``: gives the tables that have caught up one read and one transaction.
 - ``sink``, ``calls``: deliver each event to another system, and hand a shard over without repeating one.
 - ``sink_start``: refuses a sink that was renamed, or has lost its position.
 - ``health``: decides whether a projection may continue. ``rollbacks``: shows an earlier version again.

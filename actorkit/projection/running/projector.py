@@ -27,13 +27,14 @@ from actorkit.journal.protocols import Recorded
 from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
 from actorkit.persistence.records import stamp_of
-from actorkit.projection.database.progress import Progress, covers
+from actorkit.projection.database.progress import Moved, Progress, covers, move_cursors
 from actorkit.projection.logs.cursors import BrokenLog, Cursor, digest_of
 from actorkit.projection.logs.event_sources import EventSource
 from actorkit.projection.logs.partition_reader import PartitionReader
 from actorkit.projection.logs.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.running.deletions import forget_deleted
+from actorkit.projection.running.feed import SHARE_MAX_S, Feed, Share
 from actorkit.projection.running.health import Health, ProjectionStopped, first_line
 from actorkit.projection.running.letters import DeadLetters, letters_text, sequences_of
 from actorkit.projection.running.spans import TracedOutput
@@ -80,6 +81,10 @@ class Projector:
         self._own: set[int] = set()
         """The shards that this process read last."""
         self._mark: object = None
+        self._records = 0
+        """The number of records in the last batch, until the rest that follows it."""
+        self._is_slow = False
+        """True if the last batch took too long for a shared transaction."""
         keeps = [type.cls.__keep__ for type in output.sources.types.values() if type.cls.__keep__ is not None]
         self._may_miss_events = bool(keeps) and not output.deletes_rows
         self._risky_lag_s = min(keeps).total_seconds() / 2 if self._may_miss_events else inf
@@ -92,12 +97,13 @@ class Projector:
         self._asking = Tasks(f"actorkit.projection.{output.name}.progress", lambda _task, _error: None)
         """Owns ``_asked``. Its errors go to the callers that wait for it."""
 
-    def start(self) -> None:
+    def start(self, feed: Feed) -> None:
         """Projects until ``close`` is called."""
-        if (partitions := partition_count(self._source.store)) > 1:
-            self._reader = PartitionReader(
-                self._source.store, self._settings.events_max, partitions, self._source.mark_of
-            )
+        self._feed = feed
+        store, records_max = self._source.store, self._settings.events_max
+        self._reader = ShardReader(store, records_max, feed.reads)
+        if (partitions := partition_count(store)) > 1:
+            self._reader = PartitionReader(store, records_max, partitions, self._source.mark_of, feed.reads)
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
         self._source.open()
@@ -213,7 +219,7 @@ class Projector:
         return self._source.doubtful_shards()
 
     async def _retry_letters(self) -> None:
-        if self.health.is_active:
+        if self.health.is_active and self.health.letters:
             await self._letters.retry(self._source.store, set(self._shards()).__contains__, self._output.take)
 
     # ----------------------------------------------------------------------------------------------------- projecting
@@ -238,7 +244,12 @@ class Projector:
             self._is_stale = True
             await self.health.stop(broken)
             await self.health.check()
-        await asyncio.sleep(self._settings.poll_s)
+        await self._rest()
+
+    async def _rest(self) -> None:
+        records = self._records
+        self._records = 0
+        await self._feed.rest(records)
 
     def _may_advance(self) -> bool:
         return self.health.is_active
@@ -280,33 +291,62 @@ class Projector:
         return pages
 
     async def _store(self, pages: Sequence[Page]) -> Sequence[Page]:
+        # The handlers of a ``Projection`` may wait for anything, so only a ``Table`` shares its transaction.
+        if self._output.has_rows and not self._is_slow:
+            share = Share(
+                self._progress, [*map(self._with_evidence, pages)], partial(self._apply_moved, is_shared=True)
+            )
+            stored = await self._feed.store(share)
+            if stored is not None:
+                self._is_stale |= len(stored) < len(pages)
+                return stored
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
-            records = await forget_deleted(db, self._output, [*_records(moved)])
-            waiting = await self._letters.waiting(db)
-            foreign = self._letters.foreign
-            batch = self._letters.sort(records, waiting)
-            failures = {**batch.foreign, **await self._traced.take(db, batch.wanted)}
-            await self._letters.add(db, failures.values())
-            await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
-        return moved
+            await self._apply_moved(db, moved, is_shared=False)
+        return moved.pages
 
-    async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> list[Page]:
-        moved, events = await self._progress.move(db, [self._with_evidence(page) for page in pages])
-        self._letters.handled_anywhere(events)
-        self._is_stale |= len(moved) < len(pages)
+    async def _apply_moved(self, db: AsyncConnection, moved: Moved, *, is_shared: bool) -> None:
+        if not moved.pages:
+            return
+        began_s = asyncio.get_running_loop().time()
+        self._letters.handled_anywhere(moved.events)
+        records = await forget_deleted(db, self._output, [*_records(moved.pages)])
+        waiting: dict[str, int] = {}
+        if moved.may_have_letters:
+            waiting = await self._letters.waiting(db)
+        foreign = self._letters.foreign
+        batch = self._letters.sort(records, waiting)
+        failures = {**batch.foreign, **await self._traced.take(db, batch.wanted, is_shared=is_shared)}
+        await self._letters.add(db, failures.values())
+        await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
+        self._is_slow = asyncio.get_running_loop().time() - began_s > SHARE_MAX_S
+
+    async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> Moved:
+        moves = await move_cursors(db, {self._progress: [*map(self._with_evidence, pages)]})
+        moved = moves[self._progress]
+        self._is_stale |= len(moved.pages) < len(pages)
         return moved
 
     def _with_evidence(self, page: Page) -> Page:
         """Gives the page's end the anchor and the stamp of all that was consumed up to there."""
         before, type_of = self._cursors[page.shard], self._output.sources.type_of
-        anchor, stamp = before.anchor, stamp_of(page.records[-1].metadata) if page.records else before.stamp
+        position, digest, epoch, stamp, _, ahead = page.last
+        # The page's end has the digest and the stamp of its last record, unless it is in a gap.
+        if not page.records:
+            stamp = before.stamp
+        elif page.records[-1].position != position:
+            stamp = stamp_of(page.records[-1].metadata)
+        anchor = before.anchor
         for record in reversed(page.records):
             if record.sequence and (type := type_of(record)) is not None:
-                may_be_removed = type.cls.__keep__ is not None or type.keeps_state
-                anchor = "" if may_be_removed else digest_of(record)
+                if type.cls.__keep__ is not None or type.keeps_state:
+                    anchor = ""  # Retention may remove it.
+                elif record.position == position:
+                    anchor = digest
+                else:
+                    anchor = digest_of(record)
                 break
-        return page._replace(last=page.last._replace(anchor=anchor, stamp=stamp))
+        return Page(page.shard, page.after, Cursor(position, digest, epoch, stamp, anchor, ahead), page.records)
 
     def _warn_of_removal(self, pages: Sequence[Page]) -> None:
         """Retention does not wait for projections. Warns once if it may have removed events before they were read."""
@@ -330,7 +370,8 @@ class Projector:
         if pages:
             if self._may_miss_events:
                 self._warn_of_removal(pages)
-            _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
+            self._records = sum(len(page.records) for page in pages)
+            _TAKEN.labels(self._output.name).inc(self._records)
             self._traced.passed({page.shard: page.last.position for page in pages})
             self._cursors |= {page.shard: page.last for page in pages}
             self._has_moved.set()
@@ -478,6 +519,7 @@ class Projector:
         with suppress(TimeoutError):
             async with asyncio.timeout(at_most_s):
                 while self.health.is_active and not self.health.blocked and self._is_short_of(heads):
+                    self._feed.hurry()
                     await self._has_moved.wait()
 
     def _is_short_of(self, heads: Mapping[int, int]) -> bool:

@@ -33,6 +33,7 @@ from actorkit.projection.logs.reading import Page
 from actorkit.projection.outputs import Output, by_stream
 from actorkit.projection.running.calls import ROUND_S, Calls
 from actorkit.projection.running.deletions import forget_deleted
+from actorkit.projection.running.feed import Feed
 from actorkit.projection.running.letters import Sorted, event_of, is_any_to_come, postponed
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.settings import ProjectionSettings
@@ -91,12 +92,12 @@ class SinkProjector(Projector):
         self._letter_calls: dict[asyncio.Timeout, int] = {}
         """The shard of each running call behind a letter, by the limit that cancels the call."""
 
-    def start(self) -> None:
+    def start(self, feed: Feed) -> None:
         self._now_s = asyncio.get_running_loop().time
         self._is_closing = False
         self._halts.clear()
         self._unstored.clear()
-        super().start()
+        super().start(feed)
         self._source.put_off_moves(self._holds)
 
     async def close(self) -> None:
@@ -144,6 +145,9 @@ class SinkProjector(Projector):
                 del self._halts[shard]
 
     # ----------------------------------------------------------------------------------------------------- delivering
+
+    async def _rest(self) -> None:
+        await asyncio.sleep(self._settings.poll_s)
 
     def _may_advance(self) -> bool:
         self._resume_forgotten()
@@ -252,7 +256,7 @@ class SinkProjector(Projector):
         if not pages:
             return
         async with self._progress.writing() as db:
-            moved = await self._move(db, pages)
+            moved = (await self._move(db, pages)).pages
             records = [record for page in moved for record in page.records]
             await forget_deleted(db, self._output, records)
             # Meanwhile a dead letter may have been resolved.

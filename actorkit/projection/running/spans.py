@@ -26,9 +26,14 @@ class TracedOutput:
         for shard, position in positions.items():
             self._passed[shard] = max(position, self._passed.get(shard, 0))
 
-    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
+    async def take(
+        self, db: AsyncConnection | None, records: Sequence[Recorded], *, is_shared: bool = False
+    ) -> dict[str, FailedEvent]:
+        take = self._output.take
+        if is_shared:
+            take = self._output.take_or_raise
         if tracing.tracer is None:
-            return await self._output.take(db, records)
+            return await take(db, records)
         live = [
             record
             for record in records
@@ -36,7 +41,7 @@ class TracedOutput:
         ]
         spans = tracing.tracer.projection(self._output.name, live)
         try:
-            failures = await self._output.take(db, records)
+            failures = await take(db, records)
         except BaseException as error:
             spans.end({}, error)
             raise
