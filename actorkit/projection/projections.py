@@ -224,7 +224,8 @@ class Projections:
         if output.version != progress.version:
             self._add_projector(output)
             self._projectors[output.name].health.read_code()
-        if (early := self._early_tables.get(output)) is not None:
+        early = self._early_tables.get(output)
+        if early is not None:
             early.name = output.columns.sql.name
             early.fullname = output.columns.sql.fullname
 

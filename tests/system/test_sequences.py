@@ -134,6 +134,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.use_basket("basket-1"), op.release("with a crash"), op.use_basket("basket-1"), op.rebuild_picks(),
         op.close_account("ann"), op.deposit("ann", 300), op.release("at once"),
     ],
+    "edited handlers meet a restore, which keeps the rows of deleted baskets": [
+        op.use_basket("basket-1"), op.pass_time(31), op.retention(), op.back_up(), op.release("at once"),
+        op.deposit("ann", 10), op.use_basket("basket-2"), op.restore(), op.use_basket("basket-1"),
+    ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
         op.buy("order-1", "ann"), op.engrave("gift-1"), op.stamp("card-1", 1), op.release("after diff"),

@@ -139,7 +139,8 @@ def accept(db: sa.Connection, name: str, version: int) -> None:
 
 
 def _copy_version(db: sa.Connection, shown: sa.Row[Any], version: int) -> None:
-    name, inspector = shown.name, sa.inspect(db)
+    name = shown.name
+    inspector = sa.inspect(db)
     old, new = (versioned_name(db.dialect.name, name, each) for each in (shown.version, version))
     if _layout(inspector, old) != _layout(inspector, new):
         raise ConfigurationError(f"{new} has other columns than {old}, so it cannot take its rows. Let it be built.")

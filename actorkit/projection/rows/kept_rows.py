@@ -164,7 +164,7 @@ class KeptRows:
             raise _misfit(predecessor, "it has other keys")
         if added and removed:
             raise _misfit(predecessor, f"{', '.join(removed)} may have been renamed to {', '.join(added)}")
-        return _Kept(rows, found[0][0], found[0][1])
+        return _Kept(rows, *found[0][:2])
 
     async def _last_included(self, deletion: Recorded, kept: _Kept) -> int:
         last = deletion.sequence

@@ -38,7 +38,7 @@ def current_version(versions: Sequence[sa.Row[Any]], declared: int) -> sa.Row[An
 
 def free_version(versions: Sequence[sa.Row[Any]], declared: int) -> int:
     """Returns the number for a new version. A higher number replaces a lower one in the views."""
-    numbers = [row.version for row in versions]
+    numbers: list[int] = [row.version for row in versions]
     is_passed = any(row.version > declared >= declared_version(row) for row in versions)
     if is_passed or declared in numbers:
         return max(numbers) + 1

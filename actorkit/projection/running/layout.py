@@ -180,7 +180,8 @@ def _best_plan(db: sa.Connection, output: Output, journal: str, code: HandlerCod
     if code is None or not isinstance(output, Rows):
         return _plan(db, output, journal, versions)
     declared = output.declared_version
-    if (current := current_version(versions, declared)) is not None:
+    current = current_version(versions, declared)
+    if current is not None:
         _check_tables(output, current)
     for row in matching_versions(versions, declared, code):
         output.use_version(row.version)
