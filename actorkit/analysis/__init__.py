@@ -15,6 +15,7 @@ Whether a faster path is safe:
 
 - ``instrumenting``: compiles the form of an ``@applies`` method that reports its changes to an undo log.
 - ``purity``: code that may change a state where no undo log sees it. ``state_code``: the same for a whole type.
+- ``read_only``: queries that cannot change the state of a ``StateActor``, and so need no copy of it.
 - ``plain_changes``: handlers that plainly change the state, so that all of it must be watched.
 - ``doubts``: ``@applies`` methods that may give another state in a replay, so that their events need a trial.
 - ``ordering``, ``set_order``: code that may see the order of a dict, or of a set.

@@ -37,9 +37,9 @@ _DISPLAYS: Final = ast.List | ast.Dict | ast.Set | ast.ListComp | ast.DictComp |
 _MAKERS: Final = frozenset({"list", "dict", "set", "sorted", "Counter", "defaultdict", "deque"})
 _NUMBERS: Final = ("int", "float", "Decimal", "timedelta")
 _TALLIES: Final = ("Counter(", *(f"defaultdict({name})" for name in _NUMBERS))
-_INITIALIZERS: Final = frozenset({"__init__", "__post_init__", "__attrs_post_init__", "model_post_init"})
+INITIALIZERS: Final = frozenset({"__init__", "__post_init__", "__attrs_post_init__", "model_post_init"})
 _WRAPPERS: Final = (staticmethod, classmethod, type(lru_cache(print)))
-_SPECIAL: Final = re.compile(r"__(?!annotate|init_subclass)\w+__|model_post_init")
+SPECIAL: Final = re.compile(r"__(?!annotate|init_subclass)\w+__|model_post_init")
 
 
 @lru_cache(4096)
@@ -51,7 +51,7 @@ def parts_in(state: Any) -> list[inspect.Type]:
 def builders_of(state: Any) -> list[Any]:
     """Return the functions that build a state: its ``@applies`` methods, default factories and initializers."""
     builders = [*state.appliers.values(), *(each.default_factory for _, each in _fields(state))]
-    return builders + [member for name, member in _members(classes_in(state), state) if name in _INITIALIZERS]
+    return builders + [member for name, member in _members(classes_in(state), state) if name in INITIALIZERS]
 
 
 @lru_cache(4096)
@@ -71,7 +71,7 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
     for name, member in _members((cls,), state):
         if issubclass(type(member), cached_property):
             return True
-        is_implicit = issubclass(type(member), property) or _SPECIAL.fullmatch(name) or name in validators
+        is_implicit = issubclass(type(member), property) or SPECIAL.fullmatch(name) or name in validators
         if is_implicit and any(may_change(each, cls, state) for each in _functions(member)):
             return True
     return False
@@ -84,7 +84,7 @@ def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
         of_actor = {each for _, member in _members((owner,), state) for each in _functions(member) if is_actor}
         for each, nodes, variables in reach([function], owner, state):
             # An entity's instance is replaced after a rollback, and its handlers get copies of their arguments.
-            harmless = {"self"} if each in of_actor or each.__name__ in _INITIALIZERS else set[str]()
+            harmless = {"self"} if each in of_actor or each.__name__ in INITIALIZERS else set[str]()
             if is_actor and each is function:
                 harmless = set(each.__code__.co_varnames[: each.__code__.co_argcount + each.__code__.co_kwonlyargcount])
             if _changes(nodes, harmless, variables, state):
@@ -161,7 +161,7 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
         classes: set[Any] = {value if issubclass(type(value), type) else type(value) for value in used}
         new_members = list(_members(classes - known, state))
         known |= classes
-        used += [member for name, member in new_members if _SPECIAL.fullmatch(name)]
+        used += [member for name, member in new_members if SPECIAL.fullmatch(name)]
         members += new_members
         for name, member in members:
             # A field, or a command of an entity, often has the name of an ``@applies`` method.

@@ -59,7 +59,8 @@ class StateType(EntityType):
     """An entity type that stores only its latest state.
 
     Between calls, an entity's state is always the decoded form of some bytes. Each handler's state object is replaced
-    by a new decoded copy afterwards, so nothing that the handler has kept or returned can reach the next call.
+    by a new decoded copy afterwards, so nothing that the handler has kept or returned can reach the next call. Only a
+    query that is proven to change and keep nothing leaves the object in place.
     """
 
     keeps_state = True
@@ -100,6 +101,11 @@ class StateType(EntityType):
 
         def run(actor: Any, *args: Any) -> Any:
             decision: Any = here.decision
+            if not writes:
+                proof = self.code.read_only.get(decision.call.handler.name)
+                # An attribute of the instance may hold anything.
+                if proof is not None and proof.holds() and _OWN_ATTRIBUTES.issuperset(actor.__dict__):
+                    return invoke(actor, *args)
             entity = decision.entity
             before, kept = self._lend(entity)
             newer_fields = entity.newer_fields

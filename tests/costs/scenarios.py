@@ -10,7 +10,20 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, step, workflow
+from actorkit import (
+    ActorSystem,
+    Event,
+    PersistentActor,
+    Run,
+    State,
+    StateActor,
+    applies,
+    command,
+    field,
+    query,
+    step,
+    workflow,
+)
 from actorkit.journal.postgres.packing import PackedRecords
 from actorkit.journal.records import Append, NewEvent
 from examples.capacity_service.domain import PoolChange
@@ -45,6 +58,20 @@ class Importer(PersistentActor[Total, Added], name="budgeted-importer"):
     def take(self, lines: list[Line]) -> int:
         self.emit(Added(len(lines)))
         return self.state.units
+
+
+class Articles(State):
+    lines: dict[str, Line] = field(default_factory=dict)
+
+
+class Catalogue(StateActor[Articles], name="budgeted-catalogue"):
+    @command
+    def fill(self) -> None:
+        self.state.lines = {line.article: line for line in LINES}
+
+    @query
+    def units(self, article: str) -> int:
+        return self.state.lines[article].units
 
 
 class Tally(PersistentActor[Total, Added], name="budgeted-tally"):
@@ -91,6 +118,13 @@ async def keyed_commands_at_once(system: ActorSystem, number: int) -> None:
 async def keyed_records(system: ActorSystem, number: int) -> None:
     take = system.get(Importer, "one").take.options(idempotency_key=f"key-{number}")
     assert await take(LINES) == len(LINES) * (number + 1)
+
+
+async def state_query(system: ActorSystem, number: int) -> None:
+    catalogue = system.get(Catalogue, "one")
+    if number == 0:
+        await catalogue.fill()
+    assert await catalogue.units(f"article-{number}") == number
 
 
 async def reservation(system: ActorSystem, number: int) -> None:
@@ -142,6 +176,7 @@ SCENARIOS = {
     "keyed command": Scenario(keyed_command),
     "100 keyed commands at once, after 10,000 keys": Scenario(keyed_commands_at_once, warm_ups=100, counted=10),
     "keyed command with 200 records": Scenario(keyed_records, warm_ups=2, counted=5, entities=(Importer,)),
+    "query of a StateActor with 200 records": Scenario(state_query, entities=(Catalogue,)),
     "reservation of the capacity service, with its view": Scenario(reservation, entities=(Pool,)),
     "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows, warm_ups=1, counted=10),
     "command that sends a message, with its delivery": Scenario(message),
