@@ -1,11 +1,14 @@
 """A run that waits in a loop does not replay its history in each round."""
 
 import asyncio
+import gc
+import tracemalloc
 
 import pytest
 
-from actorkit import Limit, Rule, Run, workflow
+from actorkit import Limit, Rule, Run, step, workflow
 from actorkit.workflow.per_node import parking
+from tests.support.waiting import until
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
 pytestmark = pytest.mark.thorough
@@ -84,9 +87,8 @@ async def test_a_parked_execution_is_not_used_for_another_history(actor_system):
     assert await run.result() == 1
 
 
-async def test_parked_runs_are_bounded_in_number_size_and_time(actor_system, monkeypatch):
-    monkeypatch.setattr(parking, "_RUNS_MAX", 2)
-    monkeypatch.setattr(parking, "_OUTCOMES_MAX", 130)
+async def test_parked_runs_are_bounded_in_size_and_time(actor_system, monkeypatch):
+    monkeypatch.setattr(parking, "_MAX_BYTES", 220_000)
     monkeypatch.setattr(parking, "_PARKED_MAX_S", 200)
     system = await actor_system()
     kept = system.runner.services.parking
@@ -100,3 +102,73 @@ async def test_parked_runs_are_bounded_in_number_size_and_time(actor_system, mon
     for run in runs:
         await run.signal(Approval())
     assert [await run.result() for run in runs] == [21, 21, 21, 51]
+
+
+@step
+async def text(size: int) -> str:
+    return "x" * size
+
+
+@workflow(name="parking-collector")
+async def collector(run: Run, given: str, sizes: list[int], has_undo: bool = False) -> int:
+    replays.append(run.id)
+    kept = [given]
+    for size in sizes:
+        kept.append(await run.do(text(size), undo=take_back("text") if has_undo else None))  # noqa: PERF401
+    await run.wait(Approval)
+    return sum(map(len, kept))
+
+
+async def test_more_than_a_thousand_small_runs_wake_without_a_replay(actor_system):
+    system = await actor_system()
+    system.runner.services.parking.outcomes_min = 0
+    runs = [system.get(collector, str(number)) for number in range(1_200)]
+    await asyncio.gather(*(run.start("", [1]) for run in runs))
+    await until(lambda: len(system.runner.services.parking) == len(runs))
+    replays.clear()
+    await asyncio.gather(*(run.signal(Approval()) for run in runs))
+    assert {await run.result() for run in runs} == {1}
+    assert replays == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "limit_bytes"),
+    [
+        (("", [1] * 32), 100_000),
+        (("x" * 200_000, [1] * 32), 1_000_000),
+        (("", [6_000] * 32), 1_000_000),
+        (("", [1] * 50, True), 1_000_000),
+    ],
+    ids=["small", "argument", "results", "compensations"],
+)
+async def test_the_cache_holds_about_as_much_memory_as_its_limit(actor_system, monkeypatch, arguments, limit_bytes):
+    monkeypatch.setattr(parking, "_MAX_BYTES", limit_bytes)
+    monkeypatch.setattr(parking, "_RUN_MAX_BYTES", limit_bytes)
+    system = await actor_system()
+    tracemalloc.start()
+    try:
+        for number in range(12):
+            run = system.get(collector, str(number))
+            await run.start(*arguments)
+            await reaches(run, "waiting")
+        gc.collect()
+        before, _ = tracemalloc.get_traced_memory()
+        system.runner.services.parking.close()
+        gc.collect()
+        after, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert limit_bytes / 4 < before - after < limit_bytes * 1.5
+
+
+async def test_a_run_that_has_received_more_than_the_limit_is_still_cached(actor_system, monkeypatch):
+    monkeypatch.setattr(parking, "_MAX_BYTES", 800_000)
+    monkeypatch.setattr(parking, "_RUN_MAX_BYTES", 100_000)
+    system = await actor_system()
+    run = system.get(collector, "r")
+    await run.start("", [30_000] * 32)
+    await reaches(run, "waiting")
+    await until(lambda: len(system.runner.services.parking) == 1)
+    await run.signal(Approval())
+    assert await run.result() == 960_000
+    assert replays == ["r"]
