@@ -10,7 +10,7 @@ from __future__ import annotations
 import ast
 import builtins
 import math
-from collections import Counter, defaultdict
+from collections import ChainMap, Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
@@ -67,10 +67,12 @@ class ReadOnly:
             self._add_class(getattr(cls, "__origin__", cls))
         self._read(entity_type.functions[name])
         known = set(_READERS)
-        while mentioned := [each for each in self._members if each[1] in self._attributes]:
-            for cls, attribute in mentioned:
-                known.add(attribute)
-                self._admit_member(self._members.pop((cls, attribute)), cls, attribute)
+        # Each member may mention further ones.
+        while any(attribute in self._attributes for _, attribute in self._members):
+            for cls, attribute in list(self._members):
+                if attribute in self._attributes:
+                    known.add(attribute)
+                    self._admit_member(self._members.pop((cls, attribute)), cls, attribute)
         known.update(field for cls in self._classes for field, _ in fields_of(cls))
         # A command named ``clear`` does not make ``list.clear`` harmless.
         _require(self._attributes <= known - CHANGING)
@@ -106,7 +108,7 @@ class ReadOnly:
 
     def _admit_member(self, member: Any, cls: Any, name: str) -> None:
         # A field has no code. A handler's name gives a call, which a query cannot send.
-        is_field = member.__class__ is MemberDescriptorType or name in getattr(cls, "_fields", ())
+        is_field = member.__class__ is MemberDescriptorType or (tuple in cls.__mro__ and name in dict(fields_of(cls)))
         if is_field or any(member is each for each in self._handlers):
             return
         self._bindings.append((partial(cls.__dict__.get, name), member))
@@ -151,11 +153,13 @@ class ReadOnly:
         variables: dict[str, Any] = {}
         for (name,) in reads_of(code).chains:
             self._bindings.append((partial(function.__globals__.get, name), function.__globals__.get(name)))
-            variables[name] = function.__globals__[name] if name in function.__globals__ else vars(builtins)[name]
+            variables[name] = ChainMap(function.__globals__, builtins.__dict__)[name]
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             self._bindings.append((partial(getattr, cell, "cell_contents"), cell.cell_contents))
             variables[name] = cell.cell_contents
-        body = [syntax.body] if isinstance(syntax, ast.Lambda) else syntax.body
+        body = syntax.body
+        if isinstance(syntax, ast.Lambda):
+            body = [body]
         nodes = [node for statement in body for node in ast.walk(statement)]
         made = _made_in([*ast.walk(syntax.args), *nodes]) - variables.keys()
         is_initializer = code.co_name in INITIALIZERS
@@ -170,9 +174,10 @@ class ReadOnly:
                 self._attributes.update(node.kwd_attrs)
             elif not isinstance(node, ast.Attribute) or not isinstance(node.ctx, ast.Load):
                 continue
-            elif type(module := value_of(node.value, variables)) is ModuleType:
-                self._bindings.append((partial(vars(module).get, node.attr), vars(module)[node.attr]))
-                self._admit(vars(module)[node.attr])
+            elif type(value_of(node.value, variables)) is ModuleType:
+                members: dict[str, Any] = value_of(node.value, variables).__dict__
+                self._bindings.append((partial(members.get, node.attr), members[node.attr]))
+                self._admit(members[node.attr])
             elif node.attr in _FILLERS:
                 _require(isinstance(node.value, ast.Name) and node.value.id in made)
             elif not (is_initializer and ast.unparse(node) == f"super().{code.co_name}"):
@@ -189,7 +194,7 @@ def _made_in(nodes: list[ast.AST]) -> set[str]:
             targets.update(node.targets)
         elif isinstance(node, ast.AnnAssign) and _is_made(node.value):
             targets.add(node.target)
-    stored = [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+    stored = [node for node in nodes if isinstance(node, ast.Name) and type(node.ctx) is ast.Store]
     # Parameters, and the names in patterns and in ``except ... as``.
     others = {getattr(node, field, None) for node in nodes for field in ("name", "rest")}
     others.update(node.arg for node in nodes if isinstance(node, ast.arg))

@@ -350,8 +350,10 @@ def _canonical_all(values: Sequence[Any], defaults: Mapping[int, Any] | None) ->
 
 def _canonical_records(cls: Any, records: Sequence[Any], defaults: Mapping[int, Any] | None) -> list[dict[str, Any]]:
     """Return ``canonical`` of each record of one class."""
-    tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
-    results: list[dict[str, Any]] = [{} if tag is None else {"": tag} for _ in records]
+    tagged: dict[str, Any] = {}
+    if issubclass(cls, msgspec.Struct) and cls.__struct_config__.tag is not None:
+        tagged[""] = cls.__struct_config__.tag
+    results = [tagged.copy() for _ in records]
     factories = dict(factories_of(cls))
     for name, default in sorted(fields_of(cls)):
         column = _canonical_all([*map(attrgetter(name), records)], defaults)
