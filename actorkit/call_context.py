@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
+import msgspec
 from msgspec.structs import replace
 
 from actorkit.ids import NO_TRACE, Origin, Trace, request_link
@@ -88,6 +89,17 @@ def with_values(trace: Trace, values: dict[str, str]) -> Trace:
     origin = trace.origin or Origin()
     link = origin.link if origin.parent else request_link(values["request"]) if "request" in values else b""
     return replace(trace, origin=replace(origin, context=values, link=link))
+
+
+def trace_of_json(context: str) -> Trace:
+    """Return a trace with the context of an inbox row, which may be empty. Raises ``ValueError`` if that is invalid."""
+    if not context:
+        return NO_TRACE
+    try:
+        values = msgspec.json.decode(context, type=dict[str, str])
+    except msgspec.DecodeError as error:
+        raise ValueError(f"The context is no JSON object of strings: {error}") from error
+    return with_values(NO_TRACE, _merged({}, values))
 
 
 @contextmanager

@@ -161,7 +161,8 @@ class Client:
         """Puts a command into your SQL transaction: `client.send(pool.reserve(3), within=session)`.
 
         The command runs once if that transaction commits, and never otherwise. There is no reply, and a rejected
-        command is dead-lettered. This only inserts a row into the journal's inbox, so it needs no running node.
+        command is dead-lettered. This only inserts a row into the journal's inbox, so it needs no running node. The
+        command gets the present `actorkit.context`.
 
         Args:
             call: A command of an entity, or a run's `start`, `signal`, `replace`, `cancel` or `terminate`.

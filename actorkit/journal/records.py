@@ -544,6 +544,10 @@ class Posted(NamedTuple):
     """The command's arguments, as a JSON object."""
     fault: str = ""
     """Why the row cannot be decoded, or empty if it can. If it is set, the other text fields are escaped."""
+    context: str = ""
+    """The sender's ``actorkit.context`` as a JSON object, or empty if it had none."""
+    snapshot: str = ""
+    """Identifies the transactions that had committed when the row was read, for the ``as_of`` of later reads."""
 
 
 class Taken(NamedTuple):

@@ -20,6 +20,7 @@ import msgspec
 import structlog
 
 from actorkit._util.clock import Clock
+from actorkit.call_context import trace_of_json
 from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import in_partition, partition_count
@@ -71,17 +72,29 @@ class InboxReader:
             wait_s = _SOON_S if self._notified.is_set() else min(max(2 * wait_s, _SOON_S), self._poll_s)
             self._notified.clear()
             try:
-                after, last = 0, await self._store.last_posted()
-                while after < last and (page := await self._store.read_inbox(after=after, limit=_PAGE)):
-                    after = page[-1].number
-                    if await self._take(page):
-                        wait_s = _SOON_S
+                if await self._read_all():
+                    wait_s = _SOON_S
             except JournalError as error:
                 _log.warning("inbox.not_read", why=str(error))
                 wait_s = self._poll_s
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._notified.wait()
+
+    async def _read_all(self) -> bool:
+        """Take this node's rows, and return True if there were any.
+
+        No row may overtake an earlier one of its transaction that this pass has missed. So the next pass gets the
+        transactions that commit meanwhile, and the shards that arrive meanwhile.
+        """
+        page = await self._store.read_inbox(after=0, limit=_PAGE, as_of="")
+        as_of = page[0].snapshot if page else ""
+        skipped_shards: set[int] = set()
+        has_taken = False
+        while page:
+            has_taken |= await self._take(page, skipped_shards)
+            page = await self._store.read_inbox(after=page[-1].number, limit=_PAGE, as_of=as_of)
+        return has_taken
 
     async def _keep_reporting_strays(self) -> None:
         """Check each other partition whose first shard this node serves."""
@@ -95,12 +108,17 @@ class InboxReader:
                         _log.error("inbox.wrong_partition", partition=number, why=why)
             await asyncio.sleep(_STRAYS_EVERY_S)
 
-    async def _take(self, page: list[Posted]) -> bool:
+    async def _take(self, page: list[Posted], skipped_shards: set[int]) -> bool:
         numbers = (self._region.shard_of(f"{posted.type}/{posted.id}").number for posted in page)
         # The messages stay in the inbox's partition, so each goes to the nearest shard there.
         count = partition_count(self._region.services.store)
         placed = zip(page, (self._region.shards[number - number % count] for number in numbers), strict=True)
-        taken = [message_of(posted, shard.number, self._region.known) for posted, shard in placed if shard.direct]
+        taken: list[Taken] = []
+        for posted, shard in placed:
+            if shard.direct and shard.number not in skipped_shards:
+                taken.append(message_of(posted, shard.number, self._region.known))
+            else:
+                skipped_shards.add(shard.number)
         if taken:
             await self._store.take_in(taken, time_us=self._clock.wall_us())
             for number in {each.shard for each in taken}:
@@ -130,18 +148,24 @@ async def stray_warning(store: Store, number: int) -> str:
 def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType]) -> Taken:
     """Convert an inbox row to a message, or to a dead letter if it matches no command of this program."""
     stream = f"{posted.type}/{posted.id}"
+    origin = None
     try:
         if posted.fault:
             raise ValueError(posted.fault)
+        origin = trace_of_json(posted.context).origin
         PersistenceId.checked(posted.type, posted.id)
         handler, args = posted_call(find_type(posted.type), posted.command, posted.arguments)
         signature = handler.signature
         what = stream, posted.command, signature.encode_sent(args)
         call: StoredCall = StoredReminder(
-            *what, digest=signature.digest(args), checksum=call_checksum(*what), is_checked=signature.has_checks
+            *what,
+            digest=signature.digest(args),
+            origin=origin,
+            checksum=call_checksum(*what),
+            is_checked=signature.has_checks,
         )
     except Exception as error:  # noqa: BLE001 - the user's classes validate their values, and may raise anything
-        call = StoredCall(stream, posted.command, _encode_invalid_arguments(posted.arguments))
+        call = StoredCall(stream, posted.command, _encode_invalid_arguments(posted.arguments), origin=origin)
         rejection = encode_rejection(b"", Rejected(str(error) or repr(error)))
         return Taken(posted.number, shard, stream, encode_stored_call(call), rejection)
     return Taken(posted.number, shard, stream, encode_stored_call(call), None)

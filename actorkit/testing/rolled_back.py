@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -15,8 +16,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from actorkit._util.clock import SystemClock
+from actorkit.call_context import trace_of_json
 from actorkit.client import Client
-from actorkit.client.sending import SqlConnection, execute
+from actorkit.client.sending import SqlConnection, Target, execute, insert
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
@@ -31,10 +33,11 @@ from actorkit.workflow.storage.calls import run_call, run_entity
 
 _CREATE: Final = (
     "CREATE TEMPORARY TABLE IF NOT EXISTS actorkit_test_inbox"
-    "(number int, type text, id text, command text, arguments text)"
+    "(number text, type text, id text, command text, arguments text, context text)"
 )
-_INSERT: Final = "INSERT INTO actorkit_test_inbox VALUES ({number}, {type}, {id}, {command}, {arguments})"
-_TAKE: Final = "DELETE FROM actorkit_test_inbox RETURNING number, type, id, command, arguments"
+_INBOX: Final = Target(None, "actorkit_test_inbox", ("number", "type", "id", "command", "arguments", "context"))
+_ROW: Final = "SELECT {number}, {type}, {id}, {command}, {arguments}, {context}"
+_TAKE: Final = "DELETE FROM actorkit_test_inbox RETURNING CAST(number AS int), type, id, command, arguments, context"
 _POLL_S: Final = 0.002
 _SHARDS: Final = 8
 _SETTINGS: Final = replace(
@@ -65,8 +68,8 @@ def in_memory(
     make = partial(
         ActorSystem, "memory://", shards=_SHARDS, settings=_SETTINGS, operations="", dependencies=dependencies
     )
-    execute(connection, _CREATE, {}, has_rows=False)
-    execute(connection, _TAKE, {})  # An earlier test may have committed its rows.
+    execute(connection, _CREATE, has_rows=False)
+    execute(connection, _TAKE)  # An earlier test may have committed its rows.
     with client.__redirected__(make, inbox.insert):
         yield inbox.deliver
 
@@ -82,24 +85,28 @@ class _Inbox:
 
     def insert(self, connection: SqlConnection, row: dict[str, str]) -> None:
         self._sent += 1
-        execute(connection, _INSERT, {"number": str(self._sent), **row}, has_rows=False)
+        insert(connection, _INBOX, _ROW, {"number": str(self._sent), **row}, "number")
 
     def deliver(self) -> None:
         # A test that counts its queries should see none from here unless it has sent something.
         while self._taken < self._sent:
-            rows = sorted(_columns(row) for row in execute(self._connection, _TAKE, {}))
+            rows = sorted(_columns(row) for row in execute(self._connection, _TAKE))
             # The rollback of a savepoint around an earlier delivery brings its rows back.
             rows = [row for row in rows if row[0] > self._taken]
             self._taken = self._sent
-            self._client.run(partial(self._run, rows))
+            # A client refuses to block an event loop, which is running under SQLAlchemy's ``run_sync``.
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(self._client.run, partial(self._run, rows)).result()
 
     async def _run(self, rows: list[tuple[Any, ...]], system: ActorSystem) -> None:
         deadline = system.loop.time() + self._timeout_s
         rejections: list[Rejected] = []
-        for _, type, id, command, arguments in rows:
+        for _, type, id, command, arguments, context in rows:
             handler, args = posted_call(system.region.known(type), command, arguments)
+            call = Call[Any](system.region, PersistenceId.checked(type, id), handler, args)
+            call.trace = trace_of_json(context)
             try:
-                await Call[Any](system.region, PersistenceId.checked(type, id), handler, args)
+                await call
             except Rejected as rejection:
                 rejections.append(rejection)  # As on a node, the other rows still take effect.
         while await _is_busy(system) and system.loop.time() < deadline:

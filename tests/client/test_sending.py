@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import AfterValidator
-from sqlalchemy import create_engine
+from sqlalchemy import create_engine, event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from structlog.testing import capture_logs
@@ -29,6 +29,8 @@ from actorkit import (
     StateActor,
     atomically,
     command,
+    context,
+    current_context,
     field,
     query,
     step,
@@ -66,6 +68,10 @@ class Pad(StateActor[Lines], name="sending.pad"):
         self.state.all.append(str(count))
 
     @command
+    def sign(self) -> None:
+        self.state.all.append(current_context().get("user", "nobody"))
+
+    @command
     def forward(self, to: str, line: str) -> None:
         self.send(self.get(ask_child, to).start(to, line))
 
@@ -94,6 +100,11 @@ async def ask_child(run: Run, pad: str, line: str) -> None:
 @workflow(name="sending.wait")
 async def wait(run: Run, first: str) -> str:
     return first + await run.wait(str)
+
+
+@step(name="sending.whose")
+def whose() -> dict[str, str]:
+    return dict(current_context())
 
 
 @step(name="sending.shout")
@@ -173,6 +184,63 @@ def test_an_async_session_is_refused_and_works_through_run_sync(client, pad, pos
 
     asyncio.run(send())
     block_until(lambda: client(pad.lines()) == ["sent"])
+
+
+@pytest.mark.parametrize("kind", ["connection", "Session"])
+def test_a_send_carries_the_context_in_which_it_is_made_or_else_sent(client, pad, postgres, kind):
+    job = client.get(whose, kind)
+    with connected(kind, postgres) as (within, transaction):
+        with context(user="é\0 '%s :a"):
+            made_inside = pad.sign()
+        made_outside = pad.sign()
+        with context(user="bob", request="r-1"):
+            client.send(made_inside, within=within)
+            client.send(made_outside, within=within)
+            client.send(job.start(), within=within)
+        client.send(pad.sign(), within=within)
+        transaction.commit()
+    block_until(lambda: client(pad.lines()) == ["é\0 '%s :a", "bob", "nobody"])
+    block_until(lambda: client(job.status()).phase == "done")
+    assert client(job.result()) == {"user": "bob", "request": "r-1"}
+
+
+def test_a_later_row_of_the_transaction_does_not_inherit_the_context(client, pad, db, request):
+    with context(user="ann"):
+        client.send(pad.sign(), within=db)
+    table = psycopg.sql.Identifier(SCHEMA, "inbox").as_string()
+    db.execute(f"INSERT INTO {table}(type, id, command) VALUES ('sending.pad', '{request.node.name}', 'sign')")
+    db.commit()
+    block_until(lambda: client(pad.lines()) == ["ann", "nobody"])
+
+
+def test_a_send_with_a_context_runs_on_a_journal_that_awaits_its_upgrade(postgres, db):
+    schema = postgres.new_schema()
+    with Client(lambda: ActorSystem(f"{postgres.url}&schema={schema}", shards=2, operations="")) as client:
+        pad = client.get(Pad, "a")
+        assert client(pad.lines()) == []
+        db.execute(f"ALTER TABLE {schema}.inbox DROP COLUMN context")
+        with context(user="ann"):
+            client.send(pad.sign(), within=db)
+        db.commit()
+        block_until(lambda: client(pad.lines()) == ["nobody"])
+
+
+@pytest.mark.parametrize("name", ["", "on_the_server"])
+def test_a_send_leaves_the_rows_of_the_callers_cursor(client, pad, db, name):
+    with db.cursor(name) as cursor:
+        for row in cursor.execute("SELECT generate_series(1, 3)::text AS line"):
+            client.send(pad.note(row["line"]), within=cursor)
+    db.commit()
+    block_until(lambda: client(pad.lines()) == ["1", "2", "3"])
+
+
+def test_a_session_sees_a_send_as_a_write_of_its_orm(client, pad, postgres):
+    """zope.sqlalchemy commits only then."""
+    writes = []
+    with connected("Session", postgres) as (session, _):
+        event.listen(session, "do_orm_execute", lambda state: writes.append(state.is_orm_statement and state.is_insert))
+        client.send(pad.note("a"), within=session)
+    assert writes == [True]
 
 
 def test_arguments_arrive_as_in_a_direct_call(client, pad, db):
@@ -274,7 +342,7 @@ def test_only_partition_0_takes_rows(postgres):
             block_until(lambda: client(pad.lines()) == ["a"])
 
 
-def test_rows_in_another_partitions_inbox_are_reported(postgres):
+def test_rows_in_another_partitions_inbox_are_reported(postgres, tmp_path):
     home, other = schema_urls(postgres, 2)
     create_journal([home, other])
     table = f"{other.rpartition('=')[2]}.inbox"
@@ -286,6 +354,9 @@ def test_rows_in_another_partitions_inbox_are_reported(postgres):
     checked = CliRunner().invoke(journal, ["check", home])
     assert checked.exit_code == 0
     assert "inbox of partition 1 has rows" in checked.output
+    copied = CliRunner().invoke(journal, ["copy", home, f"sqlite:///{tmp_path}/copy.db"])
+    assert isinstance(copied.exception, ConfigurationError)
+    assert "partition 1" in str(copied.exception)
     with capture_logs() as lines, Client(lambda: ActorSystem(home)) as client:
         client.run(lambda system: system.served())
         block_until(lambda: "inbox.wrong_partition" in [line["event"] for line in lines])
@@ -335,6 +406,34 @@ def test_a_delivery_in_memory_waits_for_messages_and_child_runs(client, pad, in_
         deliver()
         assert client(client.get(wait, "w").status()).phase == "done"
     assert client(pad.lines()) == ["real"]
+
+
+def test_a_delivery_in_memory_has_the_senders_context(client, pad, in_test):
+    with in_memory(client, in_test) as deliver:
+        client.send(pad.sign(), within=in_test)
+        with context(user="ann"):
+            client.send(pad.sign(), within=in_test)
+        with context(user="the test"):
+            deliver()
+        assert client(pad.lines()) == ["nobody", "ann"]
+
+
+def test_a_delivery_in_memory_works_on_asyncpg(client, pad, postgres):
+    async def send():
+        engine = engine_of(postgres, create_async_engine, "asyncpg")
+        async with engine.connect() as connection:
+            with ExitStack() as stack:
+                deliver = await connection.run_sync(lambda inner: stack.enter_context(in_memory(client, inner)))
+                async with AsyncSession(connection, join_transaction_mode="create_savepoint") as session:
+                    await session.run_sync(lambda inner: client.send(pad.note("undone"), within=inner))
+                    await session.rollback()
+                    await session.run_sync(lambda inner: client.send(pad.note("sent"), within=inner))
+                    await session.commit()
+                await connection.run_sync(lambda _: deliver())
+                assert await asyncio.to_thread(client, pad.lines()) == ["sent"]
+        await engine.dispose()
+
+    asyncio.run(send())
 
 
 def test_arguments_are_serialized_in_memory_too(client, pad, db):

@@ -214,7 +214,7 @@ async def test_a_node_behind_a_wrapper_polls_the_inbox_and_the_standby_through_f
 
     store.on_read = fail_once
     async with ActorSystem(store, entities=[Tally]):
-        await until(lambda: calls["inbox.last_posted"] > 1 and calls["standby.standby_state"] > 1)
+        await until(lambda: calls["inbox.read_inbox"] > 1 and calls["standby.standby_state"] > 1)
 
 
 def test_a_declaration_of_pipelining_does_not_cover_an_override(tmp_path: Path) -> None:

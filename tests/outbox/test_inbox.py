@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any, ClassVar
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import asyncpg
@@ -25,11 +27,14 @@ from actorkit import (
     field,
     query,
 )
-from actorkit.journal.protocols import RefusedCall
+from actorkit.journal.protocols import Posted, RefusedCall
+from actorkit.outbox import inbox
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.sharding.settings import ShardingSettings
 from tests.outbox.fruit import Fruit
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -143,6 +148,66 @@ async def test_what_is_posted_in_one_transaction_comes_in_order(program: Program
 
 @pytest.mark.slow
 @pytest.mark.verifies("P17")
+async def test_a_transaction_that_commits_between_two_pages_keeps_its_order(program, postgres, monkeypatch) -> None:
+    schema = await program.connection.fetchval("SELECT current_schema()")
+    bulk = Program(program.system, await asyncpg.connect(postgres.url, server_settings={"search_path": schema}))
+    late = program.connection.transaction()
+    store = program.system.store
+    take_in = store.take_in
+    pages = []
+
+    async def commit_after_first_page(taken, *, time_us):
+        await take_in(taken, time_us=time_us)
+        pages.append(taken)
+        if len(pages) == 1:
+            await late.commit()
+        elif len(pages) == 2:
+            # Whatever the second page has brought runs before the next pass.
+            await until(lambda: has_no_messages(bulk))
+
+    async def has_no_messages(beside):
+        return not await beside.connection.fetchval("SELECT count(*) FROM message")
+
+    monkeypatch.setattr(inbox, "_PAGE", 2)
+    monkeypatch.setattr(store, "take_in", commit_after_first_page)
+    await late.start()
+    await program.post("note", '{"what": "first"}')
+    async with bulk.connection.transaction():
+        await bulk.post("note", '{"what": "bulk"}', id="b")
+        await bulk.post("note", '{"what": "bulk"}', id="b")
+        await program.post("note", '{"what": "second"}')
+        await bulk.post("note", '{"what": "bulk"}', id="b")
+    await program.until_noted("first", "second")
+    await bulk.connection.close()
+
+
+async def test_a_shard_that_arrives_between_two_pages_waits_for_the_next_pass() -> None:
+    shard = SimpleNamespace(number=0, direct=False)
+    region = Mock(shards=[shard], services=SimpleNamespace(store=object()))
+    region.shard_of.return_value = shard
+    region.known.return_value = entity_type_of(Notebook)
+    rows = [Posted(number, "Notebook", "a", "note", '{"what": "a"}') for number in (1, 2)]
+
+    async def read_inbox(*, after, limit, as_of):
+        shard.direct |= after > 0
+        return rows[after : after + 1]
+
+    store = Mock(read_inbox=read_inbox, take_in=AsyncMock())
+    reader = inbox.InboxReader(region, store, Mock(), clock=Mock(), settings=ShardingSettings())
+    assert not await reader._read_all()
+    assert await reader._read_all()
+    assert [each.number for call in store.take_in.await_args_list for each in call.args[0]] == [1, 2]
+
+
+async def test_rows_from_the_dump_of_a_server_with_later_transactions_are_taken(program, monkeypatch) -> None:
+    monkeypatch.setattr(inbox, "_PAGE", 1)
+    await program.connection.execute("""
+        INSERT INTO inbox(transaction, type, id, command, arguments)
+        SELECT '999999999', 'Notebook', 'a', 'note', jsonb_build_object('what', n::text)
+        FROM generate_series(1, 3) n""")
+    await program.until_noted("1", "2", "3")
+
+
 async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_up_nobody(program: Program) -> None:
     for wanted, arguments, type, id in (
         ("note", "{}", "Nobody", "a"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import starmap
 from typing import Final
 
 from actorkit.journal.postgres.connections import Connections, Unstorable
@@ -14,8 +13,16 @@ _NAME_MAX: Final = 1100
 """An inbox row's type, id and command are each cut to this many characters when they are read. A cut name is then
 rejected as too long. A valid id has up to 1,024 bytes, and a SQL_ASCII database counts each byte as a character.
 """
-_COLUMNS: Final = (*(f"left({name}, {_NAME_MAX})" for name in ("type", "id", "command")), "arguments::text")
-_PAGE: Final = "SELECT number, {} FROM inbox WHERE number > $1 ORDER BY number LIMIT $2"
+_CONTEXT: Final = "coalesce(left(to_jsonb(inbox) ->> 'context', 10000), '')"
+"""The column is missing while the journal awaits an upgrade."""
+_COLUMNS: Final = (*(f"left({name}, {_NAME_MAX})" for name in ("type", "id", "command")), "arguments::text", _CONTEXT)
+_PAGE: Final = """
+    SELECT number, (SELECT pg_current_snapshot()::text), {} FROM inbox
+    WHERE number > $1 AND (
+        pg_visible_in_snapshot(transaction, (SELECT nullif($3::text, '')::pg_snapshot))
+        OR NOT pg_visible_in_snapshot(transaction, (SELECT pg_current_snapshot()))) IS NOT FALSE
+    ORDER BY number LIMIT $2"""
+"""A row from another server's dump may have a transaction id that this server has not reached. No snapshot sees it."""
 _READ: Final = _PAGE.format(", ".join(_COLUMNS))
 _READ_BYTES: Final = _PAGE.format(", ".join(f"convert_to({column}, 'SQL_ASCII')" for column in _COLUMNS))
 _TAKE_IN: Final = "SELECT {schema}.take_in($1, $2, $3, $4, $5, $6) WHERE {guard}"
@@ -73,7 +80,7 @@ class PostgresInbox:
         number: int = (await self._connections.read("SELECT coalesce(max(number), 0) FROM inbox"))[0][0]
         return number
 
-    async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
+    async def read_inbox(self, *, after: int, limit: int, as_of: str = "") -> list[Posted]:
         """Return up to ``limit`` commands from the inbox table whose row numbers are above ``after``.
 
         The result ends before a row that PostgreSQL cannot convert to UTF-8. If that row is the first, it is the whole
@@ -81,18 +88,24 @@ class PostgresInbox:
         """
         while True:
             try:
-                return list(starmap(Posted, await self._connections.read(_READ, after, limit)))
+                rows = await self._connections.read(_READ, after, limit, as_of)
+                return [_posted(number, snapshot, texts, "") for number, snapshot, *texts in rows]
             except Unstorable as error:
                 if limit > 1:
                     limit //= 2
                     continue
                 posted: list[Posted] = []
-                for number, *texts in await self._connections.read(_READ_BYTES, after, 1):
-                    type, id, command, arguments = (text.decode(errors="backslashreplace") for text in texts)
-                    posted.append(Posted(number, type, id, command, arguments, f"the row is not valid text: {error}"))
+                for number, snapshot, *texts in await self._connections.read(_READ_BYTES, after, 1, as_of):
+                    escaped = [text.decode(errors="backslashreplace") for text in texts]
+                    posted.append(_posted(number, snapshot, escaped, f"the row is not valid text: {error}"))
                 return posted
 
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
         numbers, shards, streams, calls, rejections = map(list, zip(*taken, strict=True))
         names = [stored_name(stream) for stream in streams]
         await self._connections.write(_TAKE_IN, numbers, shards, names, calls, rejections, time_us)
+
+
+def _posted(number: int, snapshot: str, texts: Sequence[str], fault: str) -> Posted:
+    type, id, command, arguments, context = texts
+    return Posted(number, type, id, command, arguments, fault, context, snapshot)

@@ -256,6 +256,13 @@ _BULK_REMOVAL: Final = """
 """
 """Only replaces the server functions. The earlier ``remove_records`` has the same effect, but is slower."""
 
+_INBOX_CONTEXT: Final = """
+ALTER TABLE inbox ADD COLUMN IF NOT EXISTS context text DEFAULT nullif(current_setting('actorkit.context', true), '');
+"""
+"""The sender's ``actorkit.context``. ``Client.send`` passes it through the default, so that its statement also works on
+a journal without this column. The JSON is stored as text, because ``jsonb`` refuses some characters.
+"""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
@@ -271,6 +278,7 @@ REVISIONS: Final = (
     LISTED_FEATURES,
     _CHECKSUMS,
     _BULK_REMOVAL,
+    _INBOX_CONTEXT,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the

@@ -226,8 +226,8 @@ class SingleStore(ComposedStore):
     async def last_posted(self) -> int:
         return await self._inbox.last_posted()
 
-    async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
-        return await self._inbox.read_inbox(after=after, limit=limit)
+    async def read_inbox(self, *, after: int, limit: int, as_of: str = "") -> list[Posted]:
+        return await self._inbox.read_inbox(after=after, limit=limit, as_of=as_of)
 
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
         await self._inbox.take_in(taken, time_us=time_us)

@@ -17,7 +17,7 @@ from typing import Final
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.engine.run_attributes import warn_not_indexed
-from actorkit.journal.partitioned.groups import partition_count, router_of
+from actorkit.journal.partitioned.groups import in_partition, partition_count, router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Row, ShardStatus, Store
 from actorkit.journal.reading.identity import identity_of
@@ -201,8 +201,19 @@ async def _check_unused(source: Store, shards: Sequence[ShardStatus]) -> None:
         raise JournalUnavailable(
             "The journal was used while it was copied. Stop its nodes, and run the copy again to finish it."
         )
-    if (inbox := parts_of(source).inbox) is not None and await inbox.last_posted():
+    if await _has_posted(source):
         raise ConfigurationError(
             "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
             "node process them, and run the copy again."
         )
+    for number in range(1, partition_count(source)):
+        if await in_partition(source, number, _has_posted):
+            raise ConfigurationError(
+                f"The inbox of partition {number} has rows, which no node reads and which are not copied. Move them to "
+                "the inbox of partition 0 if they should still run, or delete them. Then run the copy again."
+            )
+
+
+async def _has_posted(store: Store) -> bool:
+    inbox = parts_of(store).inbox
+    return inbox is not None and await inbox.last_posted() > 0
