@@ -108,9 +108,12 @@ def row_of(call: Coroutine[Any, Any, object]) -> dict[str, str]:
             f"The arguments of {call.handler.name} for {call.pid} take {size_bytes} bytes in the inbox, and the limit "
             f"is {_ARGUMENTS_MAX_BYTES}. Store large data elsewhere and pass a reference to it."
         )
-    trace = ambient.get() if call.trace is NO_TRACE else call.trace
-    # In ASCII, which a database of any encoding stores.
-    context = json.dumps(trace.context) if trace.context else ""
+    trace = call.trace
+    if trace is NO_TRACE:
+        trace = ambient.get()
+    context = ""
+    if trace.context:
+        context = json.dumps(trace.context)  # In ASCII, which a database of any encoding stores.
     return {
         "type": call.pid.type,
         "id": call.pid.id,
@@ -140,10 +143,14 @@ def execute(connection: Any, statement: str, values: tuple[str, ...] = (), *, ha
     """Run a statement on any ``SqlConnection``, and return its rows. Only a DB-API connection takes ``values``."""
     if _is_of_sqlalchemy(connection):
         result = connection.execute(import_module("sqlalchemy").text(statement))
-        return list(result) if has_rows else []
+        if not has_rows:
+            return []
+        return list(result)
     with closing(_new_cursor(connection)) as cursor:
         cursor.execute(statement, values)
-        return list(cursor.fetchall()) if has_rows else []
+        if not has_rows:
+            return []
+        return list(cursor.fetchall())
 
 
 def _new_cursor(within: Any) -> Any:

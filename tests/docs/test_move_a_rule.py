@@ -292,7 +292,7 @@ def test_an_order_takes_stock_only_if_its_outer_transaction_commits(shop):
 
 
 def test_a_cancelled_run_ends_and_leaves_order_and_stock_in_agreement(shop, tmp_path):
-    [recipe] = blocks("how-to/test-with-rollbacks.md", "py")
+    [recipe, _] = blocks("how-to/test-with-rollbacks.md", "py")
     (tmp_path / "test_shop.py").write_text(CANCELS_AT_EACH_STEP.format(recipe=recipe))
     assert "8 passed" in shop.run("python", "-m", "pytest", "-p", "no:schemathesis", "test_shop.py")
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime
+from itertools import count
 
 import pytest
 from click.testing import CliRunner
@@ -9,6 +10,7 @@ from click.testing import CliRunner
 from actorkit import ActorSystem
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection import AtLeastOnce, Projections, on
 from actorkit.projection.running import sink_start
 from tests.projection.boxes import Box, Other, Put
@@ -142,6 +144,32 @@ async def test_a_rename_with_nothing_pending_starts(system, url):
 async def test_another_sink_starts_beside_one_that_was_removed(system, url):
     await leave_pending(system, url)
     assert await run(system, url, Audit(), 3) == [30]
+
+
+@pytest.mark.thorough
+async def test_sinks_that_differ_in_a_constant_or_their_constructor_are_no_rename(system, url):
+    class Abroad(Mails):
+        region = "abroad"
+
+    class Greeting(Mails):
+        def __init__(self):
+            self.sent = ["hello"]
+
+    await leave_pending(system, url)
+    assert await run(system, url, Abroad(), 3) == [3]
+    assert await run(system, url, Greeting(), 4) == ["hello", 4]
+
+
+@pytest.mark.thorough
+async def test_a_rolling_deploy_of_a_rename_is_refused_although_the_old_node_delivers(journal, url):
+    options = {"shards": 32, "listen": "127.0.0.1:0", "operations": ""}
+    old = ActorSystem(journal, **options)
+    async with old, Projections(old, url, [Mails()]), ActorSystem(journal, **options) as new:
+        await until(lambda: new.region.served_shards)
+        moved = next(id for id in map(str, count()) if new.region.shard_of(f"{entity_type_of(Box).name}/{id}").direct)
+        await new.get(Box, moved).put(1)
+        with pytest.raises(ConfigurationError, match="mails"):
+            await run(new, url, Notices())
 
 
 @pytest.mark.thorough

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import nullcontext
 from hashlib import blake2b
-from types import CodeType
+from tokenize import TokenError
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -23,6 +23,7 @@ import sqlalchemy as sa
 import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
+from actorkit.analysis.sources import top_of
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
@@ -94,7 +95,9 @@ async def has_lost_position(store: Store, engine: AsyncEngine, name: str) -> boo
 
 async def _listed(store: Store) -> set[str]:
     part = parts_of(store).sink_names
-    return set() if part is None else await part.read_sink_names()
+    if part is None:
+        return set()
+    return await part.read_sink_names()
 
 
 def _entries(output: Output) -> set[str]:
@@ -165,20 +168,15 @@ def _code_mark(output: Output) -> str:
     """Hashes the sink's events, methods and class constants. The names of the class and of the sink do not count."""
     parts = sorted(output.events)
     for name, member in inspect.getmembers_static(type(output.telling)):
+        is_special = name.startswith("__")
         function = inspect.unwrap(member)
-        if inspect.isfunction(function):
-            parts += [name, *_described(function.__code__)]
-        elif isinstance(member, str | bytes | int | float) and name != "projection_name" and not name.startswith("__"):
+        if isinstance(member, str | bytes | int | float) and name != "projection_name" and not is_special:
             parts += [name, repr(member)]
+        elif inspect.isfunction(function) and top_of(str(function.__module__)) != "actorkit":
+            try:
+                parts += [name, *inspect.getsource(function).split()]
+            except (OSError, SyntaxError, TokenError):
+                # Without its source, the sink equals no other. A dataclass generates special methods.
+                if not is_special:
+                    parts.append(output.name)
     return SINK_CODE + blake2b(repr(parts).encode(), digest_size=8).hexdigest()
-
-
-def _described(code: CodeType) -> Iterator[str]:
-    yield from (code.co_code.hex(), *code.co_names, *code.co_freevars)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _described(constant)
-        elif isinstance(constant, frozenset):
-            yield from sorted(map(repr, constant))  # Its order differs between processes.
-        else:
-            yield repr(constant)
