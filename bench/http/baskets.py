@@ -1,4 +1,4 @@
-"""Baskets of several busy pools of the capacity service, beside one SQL function: ``python -m bench.http.baskets``.
+"""Orders of several slots or pools of the capacity service, beside one SQL function: ``python -m bench.http.baskets``.
 
 The servers, the client, the trials of SQL's settings and the CPU times are those of ``bench.compare.service``.
 ``measure_baskets`` is the part ``baskets`` of ``make compare``.
@@ -6,7 +6,6 @@ The servers, the client, the trials of SQL's settings and the CPU times are thos
 
 from __future__ import annotations
 
-import random
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -27,29 +26,18 @@ from bench.compare.processes import PeerFailed, Postgres, scratch
 from bench.compare.service.client import Played
 from bench.compare.service.deployments import BasketService, Deployment, Nodes
 from bench.compare.service.distance import Way
-from bench.compare.service.loads import CAPACITY, Request, basket, creation
+from bench.compare.service.loads import Request, creation
 from bench.compare.service.measuring import Measurement, Plan
 from bench.compare.service.sides import PROCESSES
 from bench.compare.service.standby import Standby
+from bench.http.basket_loads import LOADS, SMALL_HALL_SEATS
 from bench.release.__main__ import tree_of
 
-TYPES = range(3)
-HALL = 3
-"""Its id sorts after those of the types. That favours SQL, which then locks the busiest row last."""
-SMALL_HALL = 4
-SMALL_HALL_SEATS = 100
-NIGHTS = range(10, 40)
-LOADS: dict[str, list[tuple[int, ...]]] = {
-    "hall": [(each, HALL) for each in TYPES],
-    "nights": [tuple(range(first, first + 3)) for first in NIGHTS[:-2]],
-    "sold-out": [(each, SMALL_HALL) for each in TYPES],
-}
-"""The pools of each basket that a load chooses from."""
-WARM_UP_BASKETS = 2 * SMALL_HALL_SEATS
+WARM_UP_BASKETS = 2_000
 DATABASES = {"local": None, "standby": 0.0, "standby-2ms": 2.0}
 """The delay of the synchronous standby's acknowledgements in ms, if there is a standby."""
 PUBLISHED_DATABASES = "local", "standby-2ms"
-PLAN = Plan(pools=NIGHTS.stop, loads=tuple(LOADS), rounds=3)
+PLAN = Plan(pools=0, loads=tuple(LOADS), rounds=3)
 HEADER = """\
 | database | load | shape | side | answers/s | ratio to SQL | range | slowest, s | failures | CPU, µs | note |
 | --- | --- | --- | --- | ---: | ---: | --- | ---: | ---: | --- | --- |"""
@@ -69,12 +57,6 @@ class Cluster(NamedTuple):
     tree: Path
 
 
-def baskets_of(load: str) -> Iterator[Request]:
-    """An endless series. Every basket has a new key."""
-    while True:
-        yield basket(random.choice(LOADS[load]))
-
-
 class Baskets(Measurement):
     """The SQL service and the clusters, on one database server."""
 
@@ -89,8 +71,6 @@ class Baskets(Measurement):
     ) -> None:
         self._clusters = clusters
         super().__init__(plan, python, postgres, directory, standby)
-        self._granted = dict.fromkeys(self._sides, 0)
-        """The reservations that each side must have stored."""
 
     def _new_sides(self, python: Path) -> dict[str, Deployment]:
         place = self._plan.pools, python, self._postgres, self._directory
@@ -122,7 +102,7 @@ class Baskets(Measurement):
                         note = ", ".join(f"{setting}={value}" for setting, value in settings[side].items())
                         cells = [database, load, name, side, *_figures(rounds[side], rounds["sql"]), note]
                         print(f"| {' | '.join(cells)} |", flush=True)
-            verified = sum(map(self._check_sums, self._sides))
+            verified = sum(self._on_each(lambda each: each.check_stored()))
             return {"loads": loads, "verified": verified, "versions": self._sql.versions()}
 
     def _require_standby(self) -> None:
@@ -133,8 +113,13 @@ class Baskets(Measurement):
                 each.require_standby()
 
     def _create_pools(self, deployment: Deployment) -> None:
-        capacities = dict.fromkeys(range(self._plan.pools), CAPACITY) | {SMALL_HALL: SMALL_HALL_SEATS}
-        deployment.play(creation(pool, capacity) for pool, capacity in capacities.items())
+        for load in self._plan.loads:
+            pools = LOADS[load].pools(in_slots=deployment is not self._sql)
+            deployment.ledger.add(pools)
+            deployment.play(creation(pool, capacity) for pool, capacity in pools.items())
+
+    def _baskets(self, side: str, load: str) -> Iterator[Request]:
+        return LOADS[load].baskets(in_slots=side != "sql")
 
     def _prepare(self, load: str) -> dict[str, dict[str, int]]:
         """Warms up, which sells out the small hall, and tunes SQL. Returns SQL's settings and the clusters' owners."""
@@ -142,7 +127,7 @@ class Baskets(Measurement):
         if load == "sold-out":
             expected = SMALL_HALL_SEATS
         for side, deployment in self._sides.items():
-            played = deployment.play(islice(baskets_of(load), WARM_UP_BASKETS))
+            played = deployment.play(islice(self._baskets(side, load), WARM_UP_BASKETS))
             self._count(side, load, played, expected)
         settings = self._tune("sql", load)["settings"]
         self._use("sql", settings)
@@ -154,7 +139,7 @@ class Baskets(Measurement):
         """The number of nodes that own the load's pools. It can differ between runs, and the rate depends on it."""
         query = "SELECT owner FROM actorkit.shard LEFT JOIN actorkit.lease USING (shard) ORDER BY shard"
         owners = self._postgres.run(self._sides[side].database, query)
-        return len({owners[shard_of(f"pool/p{pool}", len(owners))] for pools in LOADS[load] for pool in pools})
+        return len({owners[shard_of(f"pool/p{pool}", len(owners))] for pool in LOADS[load].pools(in_slots=True)})
 
     def _rounds(self, load: str, shape: Shape) -> dict[str, list[dict[str, float]]]:
         order = list(self._sides)
@@ -169,7 +154,7 @@ class Baskets(Measurement):
         return rounds
 
     def _play(self, side: str, load: str, seconds: float) -> Played:
-        played = self._sides[side].play(baskets_of(load), seconds, self._plan.callers)
+        played = self._sides[side].play(self._baskets(side, load), seconds, self._plan.callers)
         expected = played.requests
         if load == "sold-out":
             expected = 0
@@ -180,13 +165,6 @@ class Baskets(Measurement):
         granted = played.requests - played.rejected
         if granted != expected:
             raise PeerFailed(f"{side} granted {granted:,} baskets of the load {load} instead of {expected:,}")
-        self._granted[side] += granted * len(LOADS[load][0])
-
-    def _check_sums(self, side: str) -> int:
-        stored = self._sides[side].check_stored()
-        if stored != self._granted[side]:
-            raise PeerFailed(f"{side} has {stored:,} reservations instead of {self._granted[side]:,}")
-        return stored
 
 
 def _figures(rounds: list[dict[str, float]], sql: list[dict[str, float]]) -> list[str]:
@@ -269,7 +247,7 @@ def main(
     against: str | None,
     data: Path,
 ) -> None:
-    """Measure baskets of several busy pools against one SQL function. The first four options can be repeated.
+    """Measure orders of several slots or pools against one SQL function. The first four options can be repeated.
 
     The CPU time of an answer is that of the service + the database + the standby.
     """
@@ -288,7 +266,7 @@ def main(
             )
         except PeerFailed as failure:
             raise click.ClickException(str(failure)) from failure
-    print(f"\nThe sums are right: {stored:,} acknowledged reservations are stored exactly once.")
+    print(f"\nThe sums are right: {stored:,} acknowledged units are stored exactly once.")
 
 
 if __name__ == "__main__":

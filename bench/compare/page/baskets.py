@@ -1,4 +1,4 @@
-"""The sections on baskets of several busy pools. ``bench/README.md`` has their method."""
+"""The sections on orders of several slots or pools. ``bench/README.md`` has their method."""
 
 from __future__ import annotations
 
@@ -17,7 +17,13 @@ from bench.compare.page.cells import (
 )
 from bench.compare.page.service import cpu_us, rate_cell, rounds_of
 
-LOADS = {"hall": "a ticket and a hall", "nights": "three nights", "sold-out": "a sold-out hall"}
+LOADS = {
+    "month": "stays in 99 hotels, with 30 slots",
+    "year": "stays in 99 hotels, with 365 slots",
+    "halls": "a ticket and a hall, in 6 halls",
+    "sold-out": "a sold-out hall",
+    "pools": "a ticket and a hall as two pools",
+}
 DATABASES = {"local": "", "standby-2ms": ", with a standby"}
 CLUSTERS = {"one": "one node", "three": "three nodes"}
 SIDES = {"sql": "one SQL function"} | CLUSTERS
@@ -25,8 +31,10 @@ SIDES = {"sql": "one SQL function"} | CLUSTERS
 INTRODUCTION = """\
 ## Baskets
 
-A basket reserves a unit in each of several busy pools, all or nothing. {callers} callers order one of three ticket
-types with a seat in one hall, or three consecutive nights of 30, or a ticket for a hall that is sold out. The peer is
+A basket reserves a unit of several things of one seller, all or nothing. {callers} callers order 1 to 7 nights in a
+hotel, or one of three ticket types with a seat in its hall. The things are [slots of one
+pool](../examples/capacity_service/README.md#slots), so a basket is one command. In the row with two pools it is a
+transaction, in one hall. The peer has a row for each thing, and
 [one SQL function](../bench/compare/programs/basket_service.py) that locks the rows in order. It rejects a sold-out
 basket without a commit, whereas actorkit stores the rejection under its key. The standby is synchronous and 2 ms away.
 Three nodes share the machine's cores, so they show only the cost of a cluster."""
@@ -81,5 +89,5 @@ def baskets_details(result: Result) -> Iterator[str]:
     head = ["load", "", "steady, baskets/s", "burst, baskets/s", "steady ÷ SQL", "burst ÷ SQL", "slowest answer, s"]
     head += ["failures", "steady CPU, µs each: service + primary + standby", "note"]
     yield table(head, (list(cells(title, side)) for title in steady for side in SIDES))
-    stored = f"All {result['verified']:,} acknowledged reservations were stored exactly once."
+    stored = f"All {result['verified']:,} acknowledged units were stored exactly once."
     yield f"{stored} {versions_of(result['versions'])}"

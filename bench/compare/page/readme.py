@@ -18,7 +18,7 @@ METHOD = """\
 These are medians of interleaved rounds, with {callers} callers unless a row says otherwise. The services, the callers
 and PostgreSQL share {cores} cores of {processor}, so three nodes show only what a cluster costs.
 A node is one process of actorkit {release} in pure Python. An SQL service has two processes where that was faster."""
-BASKETS = "[A basket](docs/benchmarks.md#baskets) reserves in several busy pools, all or nothing."
+BASKETS = "[A basket](docs/benchmarks.md#baskets) reserves several nights, or a ticket and its hall, all or nothing."
 BASKETS_RELEASE = "The baskets are from a run of actorkit {release}."
 STANDBY = "The standby is synchronous and {standby_ms:g} ms away."
 STANDBY_RELEASE = "Its rows are from a run of actorkit {release}."

@@ -95,7 +95,7 @@ class Deployment(ABC):
 
     def check_stored(self) -> int:
         """Fails unless every acknowledged reservation is stored exactly once. Returns their number."""
-        if wrong := self.ledger.wrong_pools(self.play(map(description, range(self.pools))).pools):
+        if wrong := self.ledger.wrong_pools(self.play(map(description, self.ledger.pools)).pools):
             raise PeerFailed(f"{len(wrong):,} pools of {self.title} differ from their answers, such as {wrong[0]}")
         return len(self.ledger)
 

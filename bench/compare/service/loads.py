@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import random
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -27,7 +28,7 @@ class Request(NamedTuple):
     items: int = 0
     """The number of reservations, if the request is a batch."""
     is_basket: bool = False
-    """Whether the request reserves in several pools, all or nothing. A rejection is then a valid answer."""
+    """Whether the request reserves in several pools or slots, all or nothing. A rejection is then a valid answer."""
 
 
 def post(route: bytes, body: bytes, key: bytes | None = None) -> bytes:
@@ -38,8 +39,10 @@ def new_key() -> bytes:
     return b"%032x" % random.getrandbits(128)
 
 
-def creation(pool: int, capacity: int = CAPACITY) -> Request:
-    body = {"pool_id": f"p{pool}", "capacity": capacity, "region": f"r{pool // POOLS_PER_REGION}"}
+def creation(pool: int, capacity: int | dict[str, int] = CAPACITY) -> Request:
+    """``capacity`` is one number, or that of each slot."""
+    member = "slots" if isinstance(capacity, dict) else "capacity"
+    body = {"pool_id": f"p{pool}", member: capacity, "region": f"r{pool // POOLS_PER_REGION}"}
     body |= {"starts_at": "2030-01-01T00:00:00Z", "ends_at": "2030-01-02T00:00:00Z", "labels": {"tier": "standard"}}
     return Request(post(b"pools", json.dumps(body).encode(), new_key()), pool)
 
@@ -56,6 +59,11 @@ def reservations(pools: list[int]) -> Request:
 def basket(pools: Iterable[int]) -> Request:
     items = b",".join(b'{"pool_id":"p%d","quantity":1}' % pool for pool in pools)
     return Request(post(b"reserve-all", b'{"reservations":[%b]}' % items, new_key()), is_basket=True)
+
+
+def basket_of_slots(pool: int, slots: Iterable[str]) -> Request:
+    body = b'{"pool_id":"p%d","quantity":1,"slots":["%b"]}' % (pool, '","'.join(slots).encode())
+    return Request(post(b"reserve", body, new_key()), is_basket=True)
 
 
 def availability(region: int, wanted: int) -> Request:
@@ -89,15 +97,25 @@ class Ledger:
     """The reservations that a service has acknowledged. Each raises its pool's version by one, from 1."""
 
     def __init__(self, pools: int) -> None:
-        self._versions: dict[str, list[int]] = {f"p{pool}": [] for pool in range(pools)}
+        self.pools: list[int] = []
+        self._versions: dict[str, list[int]] = {}
+        self._units = Counter[str]()
+        self.add(range(pools))
 
     def __len__(self) -> int:
-        return sum(map(len, self._versions.values()))
+        """The reserved units. A reservation has one, or one in each of its slots."""
+        return self._units.total()
+
+    def add(self, pools: Iterable[int]) -> None:
+        for pool in pools:
+            self.pools.append(pool)
+            self._versions[f"p{pool}"] = []
 
     def record(self, answers: Iterable[bytes]) -> None:
         for answer in map(json.loads, answers):
             for each in answer.get("reservations", [answer]):
                 self._versions[each["pool_id"]].append(each["version"])
+                self._units[each["pool_id"]] += len(each.get("slots", ())) or 1
 
     def wrong_pools(self, descriptions: Iterable[bytes]) -> list[str]:
         """The pools that have not stored exactly the acknowledged reservations, each under a version of its own."""
@@ -105,5 +123,5 @@ class Ledger:
         return [
             pool
             for pool, versions in self._versions.items()
-            if stored.get(pool) != len(versions) or sorted(versions) != list(range(2, len(versions) + 2))
+            if stored.get(pool) != self._units[pool] or sorted(versions) != list(range(2, len(versions) + 2))
         ]
