@@ -1,4 +1,4 @@
-"""The orders that ``baskets.py`` sends. The service has a pool with slots for each seller, and SQL a row for each slot."""
+"""The orders of ``baskets.py``. The service has a pool with slots for each seller, and SQL a row for each slot."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NIGHTS_MAX = 7
 
 class Load(NamedTuple):
     first_pool: int
-    """The pools' numbers begin here. All have as many digits, so SQL locks a seller's rows in the order of the slots."""
+    """All numbers from here on have as many digits, so SQL locks a seller's rows in the order of the slots."""
     sellers: int
     slots: dict[str, int]
     """The capacities of each seller."""
@@ -30,16 +30,16 @@ class Load(NamedTuple):
             return {self.first_pool + seller: self.slots for seller in range(self.sellers)}
         return dict(enumerate([*self.slots.values()] * self.sellers, self.first_pool))
 
-    def baskets(self, *, in_slots: bool) -> Iterator[Request]:
-        """An endless series. Every basket has a new key."""
+    def baskets(self, *, in_slots: bool) -> Iterator[tuple[Request, int]]:
+        """An endless series of baskets, each with its units. Every basket has a new key."""
         ids = [*self.slots]
         while True:
             seller = random.randrange(self.sellers)
             places = random.choice(self.orders)
             if in_slots and self.has_slots:
-                yield basket_of_slots(self.first_pool + seller, [ids[place] for place in places])
+                yield basket_of_slots(self.first_pool + seller, [ids[place] for place in places]), len(places)
             else:
-                yield basket(self.first_pool + seller * len(ids) + place for place in places)
+                yield basket(self.first_pool + seller * len(ids) + place for place in places), len(places)
 
 
 def _hotels(first_pool: int, nights: int) -> Load:

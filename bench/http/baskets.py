@@ -71,6 +71,8 @@ class Baskets(Measurement):
     ) -> None:
         self._clusters = clusters
         super().__init__(plan, python, postgres, directory, standby)
+        self._ordered = dict.fromkeys(self._sides, 2 * SMALL_HALL_SEATS * ("sold-out" in plan.loads))
+        """The units that each side must have stored."""
 
     def _new_sides(self, python: Path) -> dict[str, Deployment]:
         place = self._plan.pools, python, self._postgres, self._directory
@@ -102,7 +104,7 @@ class Baskets(Measurement):
                         note = ", ".join(f"{setting}={value}" for setting, value in settings[side].items())
                         cells = [database, load, name, side, *_figures(rounds[side], rounds["sql"]), note]
                         print(f"| {' | '.join(cells)} |", flush=True)
-            verified = sum(self._on_each(lambda each: each.check_stored()))
+            verified = sum(map(self._check_sums, self._sides))
             return {"loads": loads, "verified": verified, "versions": self._sql.versions()}
 
     def _require_standby(self) -> None:
@@ -119,7 +121,10 @@ class Baskets(Measurement):
             deployment.play(creation(pool, capacity) for pool, capacity in pools.items())
 
     def _baskets(self, side: str, load: str) -> Iterator[Request]:
-        return LOADS[load].baskets(in_slots=side != "sql")
+        for request, units in LOADS[load].baskets(in_slots=side != "sql"):
+            if load != "sold-out":
+                self._ordered[side] += units
+            yield request
 
     def _prepare(self, load: str) -> dict[str, dict[str, int]]:
         """Warms up, which sells out the small hall, and tunes SQL. Returns SQL's settings and the clusters' owners."""
@@ -165,6 +170,12 @@ class Baskets(Measurement):
         granted = played.requests - played.rejected
         if granted != expected:
             raise PeerFailed(f"{side} granted {granted:,} baskets of the load {load} instead of {expected:,}")
+
+    def _check_sums(self, side: str) -> int:
+        stored = self._sides[side].check_stored()
+        if stored != self._ordered[side]:
+            raise PeerFailed(f"{side} has {stored:,} units instead of {self._ordered[side]:,}")
+        return stored
 
 
 def _figures(rounds: list[dict[str, float]], sql: list[dict[str, float]]) -> list[str]:

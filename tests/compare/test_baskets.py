@@ -79,21 +79,18 @@ def test_the_pages_give_the_baskets_with_and_without_a_standby_and_name_the_loss
     stored = json.loads(RESULTS.read_text())
     baskets = stored["baskets"] | {"machine": stored["service"]["machine"] | {"release": "0.1.0"}}
     baskets["databases"] = {
-        "local": {"halls": {"steady": case(sql=800, one=400, three=200), "burst": burst}},
-        "standby-2ms": {"halls": {"steady": case(sql=200, one=600, three=100), "burst": burst}},
+        "local": {"sold-out": {"steady": case(sql=800, one=400, three=200), "burst": burst}},
+        "standby-2ms": {"sold-out": {"steady": case(sql=200, one=600, three=100), "burst": burst}},
     }
 
     first, details = rendered({"service": stored["service"], "baskets": baskets}, tmp_path)
 
-    assert "| a ticket and a hall, in 6 halls | 800 | 400 | 200 | **0.50** | **0.25** |" in first
-    assert "| a ticket and a hall, in 6 halls, with a standby | 200 | 600 | 100 | 3.00 | **0.50** |" in first
-    assert "baskets than one node:** a ticket and a hall, in 6 halls.\n" in first
-    assert (
-        "baskets than three nodes:** a ticket and a hall, in 6 halls; a ticket and a hall, in 6 halls, with a standby.\n"
-        in first
-    )
-    assert "| a ticket and a hall, in 6 halls | three nodes |  | 700 |  | 7.00 | 0.25 | 4 | 300 + 150 + 50 |" in details
+    assert "| a sold-out hall | 800 | 400 | 200 | **0.50** | **0.25** |" in first
+    assert "| a sold-out hall, with a standby | 200 | 600 | 100 | 3.00 | **0.50** |" in first
+    assert "baskets than one node:** a sold-out hall.\n" in first
+    assert "baskets than three nodes:** a sold-out hall; a sold-out hall, with a standby.\n" in first
+    assert "| a sold-out hall | three nodes |  | 700 |  | 7.00 | 0.25 | 4 | 300 + 150 + 50 |" in details
     readme = (tmp_path / README).read_text()
-    assert "| baskets/s: a ticket and a hall, in 6 halls | 800 | not measured | 400 | 200 |" in readme
-    assert "| baskets/s: a ticket and a hall, in 6 halls, with a standby | 200 | not measured | 600 | 100 |" in readme
+    assert "| baskets/s: a sold-out hall | 800 | not measured | 400 | 200 |" in readme
+    assert "| baskets/s: a sold-out hall, with a standby | 200 | not measured | 600 | 100 |" in readme
     assert "The baskets are from a run of actorkit 0.1.0." in readme
