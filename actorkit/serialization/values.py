@@ -315,9 +315,7 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
             is_kept = defaults is EXACT and name in _varying_defaults(cls)
             if each is not msgspec.UNSET and (is_kept or each != default_value):
                 explicit[name] = each
-        # Two record classes in a union may have equal fields. Their tags distinguish them.
-        tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
-        return {**({} if tag is None else {"": tag}), **explicit}
+        return _tag_of(cls) | explicit
     if isinstance(value, list | tuple):
         return _canonical_all(cast("list[Any]", value), defaults)
     return value
@@ -348,12 +346,17 @@ def _canonical_all(values: Sequence[Any], defaults: Mapping[int, Any] | None) ->
     return [*map(canonical, values, repeat(defaults))]
 
 
+def _tag_of(cls: Any) -> dict[str, Any]:
+    """Two record classes in a union may have equal fields. Their tags distinguish them."""
+    if issubclass(cls, msgspec.Struct) and cls.__struct_config__.tag is not None:
+        return {"": cls.__struct_config__.tag}
+    return {}
+
+
 def _canonical_records(cls: Any, records: Sequence[Any], defaults: Mapping[int, Any] | None) -> list[dict[str, Any]]:
     """Return ``canonical`` of each record of one class."""
-    tagged: dict[str, Any] = {}
-    if issubclass(cls, msgspec.Struct) and cls.__struct_config__.tag is not None:
-        tagged[""] = cls.__struct_config__.tag
-    results = [tagged.copy() for _ in records]
+    tag = _tag_of(cls)
+    results = [tag.copy() for _ in records]
     factories = dict(factories_of(cls))
     for name, default in sorted(fields_of(cls)):
         column = _canonical_all([*map(attrgetter(name), records)], defaults)

@@ -98,6 +98,7 @@ _OVERDUE_MAX: Final = 10
 """One command frees at most this many further holds, so that a pool serves its customers during a mass expiry."""
 _TICKS_SEARCHED_MAX: Final = 100
 """Bounds the search for those holds after a long outage."""
+_ORDER_MAX_S: Final = 10
 _MOVES_MAX: Final = 1_000_000
 """A pool remembers the successors of this many reservations."""
 _WHOLE_POOL: Final = ("",)
@@ -707,9 +708,11 @@ def reserve(
     return Held(part, quantity, expires_at, _next_to_forget(state, forget_before_us), slots or UNSET)
 
 
-def expiry(now: datetime, hold_s: int) -> datetime:
-    """Return the end of a hold that begins now."""
+def expiry(now: datetime, hold_s: int, ordered_at: datetime | None = None) -> datetime:
+    """Return the end of a hold. It counts from the time of its order, unless that node's clock or the order is late."""
     _check_range("hold_s", hold_s, 1, HOLD_MAX_S)
+    if ordered_at is not None and abs(now - ordered_at).total_seconds() <= min(hold_s / 2, _ORDER_MAX_S):
+        now = ordered_at
     return now + timedelta(seconds=hold_s)
 
 

@@ -83,11 +83,12 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
     def hold(self, quantity: int, client_part: str | None, hold_s: int, slots: Slots = ()) -> ReserveAnswer:
         """Like ``reserve``, but the units are free again after ``hold_s`` seconds unless the hold is confirmed.
 
-        The holds of one order count from the time ``holds_from`` of their context, so that they end together.
+        The holds of one order count from the time ``ordered_at`` of their context, so that they end together.
         """
-        start = self.context.metadata.get("holds_from")
-        now = self.context.now if start is None else datetime.fromisoformat(start)
-        return self._grant(quantity, client_part, slots, domain.expiry(now, hold_s))
+        ordered_at = None
+        if "ordered_at" in self.context.metadata:
+            ordered_at = datetime.fromisoformat(self.context.metadata["ordered_at"])
+        return self._grant(quantity, client_part, slots, domain.expiry(self.context.now, hold_s, ordered_at))
 
     @command
     def reserve_one_of(

@@ -23,6 +23,9 @@ from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.entity import Pool
 
 CAPACITY = 12
+NIGHTS = ("past", "mon", "tue", "wed", "thu")
+"""The slots of a pool that has any. The manager sometimes takes the first out of the sale."""
+ROOMS = 7
 HOLD_S = 1
 PATIENCE_S = 90
 FINAL = (200, 400, 404, 409)
@@ -33,6 +36,7 @@ OUTCOMES = {
     *("extend ok", "extend reservation-expired", "release spared", "closed by itself", "listed"),
 }
 """A run has exercised the service once ``Shop.did`` has all of these."""
+SLOT_OUTCOMES = {"other slots ok", "other slots insufficient-capacity", "hold slot-not-found", "one pool twice"}
 
 
 class Answer(NamedTuple):
@@ -50,7 +54,8 @@ class Answer(NamedTuple):
 class Shop:
     """``send(path, body, key)`` makes one request to any node, and returns an ``Answer``. A GET has no body."""
 
-    def __init__(self, send, seed, pools=("east", "west")):
+    def __init__(self, send, seed, pools=("east", "west"), with_slots=()):
+        self.with_slots = with_slots
         self._lists = []
         self._soon = None
         """The end of the latest hold, which is a time in the near future by the service's clock."""
@@ -60,6 +65,8 @@ class Shop:
         """Counts the answers by call and code, such as ``"confirm ok"``."""
         self.failures = []
         """The path and the answer of each attempt that had to be repeated."""
+        self.split_orders = []
+        """The replies of each order whose holds have different ends, which only a fault may cause."""
         self._send = send
         self._random = Random(seed)
         self._keys = 0
@@ -69,7 +76,10 @@ class Shop:
 
     async def create_pools(self):
         for pool in self.pools:
-            await self._call("pools", {"pool_id": pool, "capacity": CAPACITY}, pool, "change", {"capacity": CAPACITY})
+            wanted = {"capacity": CAPACITY}
+            if pool in self.with_slots:
+                wanted = {"slots": dict.fromkeys(NIGHTS, ROOMS)}
+            await self._call("pools", {"pool_id": pool, **wanted}, pool, "change", wanted)
 
     @asynccontextmanager
     async def busy(self, customers=10):
@@ -170,6 +180,11 @@ class Shop:
             await self._adjust(pool, closed=True)
             await asyncio.sleep(0.2)
             await self._adjust(pool, closed=False)
+        elif pool in self.with_slots:
+            slots = {random.choice(NIGHTS): ROOMS + random.randint(-3, 1), "past": random.choice([None, ROOMS])}
+            await asyncio.gather(
+                self._adjust(pool, slots=slots, if_version=seen["version"]), self._adjust(pool, slots={"thu": ROOMS})
+            )
         else:
             difference = CAPACITY + random.randint(-3, 2) - seen["capacity"]
             await asyncio.gather(
@@ -198,9 +213,18 @@ class Shop:
         if self._random.random() < 0.3:
             body["reservation_id"] = self._new_key()
         arguments = body["quantity"], body.get("reservation_id")
+        slots = self._stay(pool)
+        if slots:
+            body["slots"] = slots
         if self._random.random() < 0.2:
-            return body, (pool, "reserve", *arguments)
-        return {**body, "hold_s": HOLD_S}, (pool, "hold", *arguments, HOLD_S)
+            return body, (pool, "reserve", *arguments, slots)
+        return {**body, "hold_s": HOLD_S}, (pool, "hold", *arguments, HOLD_S, slots)
+
+    def _stay(self, pool):
+        if pool not in self.with_slots:
+            return ()
+        first = self._random.randrange(len(NIGHTS))
+        return NIGHTS[first : first + self._random.randint(1, 3)]
 
     def _granted(self, *answers):
         ids = [answer.body["reservation_id"] for answer in answers if answer.status == 200]
@@ -218,8 +242,13 @@ class Shop:
         return self._granted(answer)
 
     async def _reserve_all(self):
-        bodies, calls = zip(*map(self._item, self.pools), strict=True)
+        again = [pool for pool in self.with_slots if self._random.random() < 0.3]
+        bodies, calls = zip(*map(self._item, [*self.pools, *again]), strict=True)
         replies = await self._transaction("reserve-all", {"reservations": bodies}, calls)
+        if replies and again:
+            self.did["one pool twice"] += 1
+        if len({reply["expires_at"] for reply in replies if "expires_at" in reply}) > 1:
+            self.split_orders.append(replies)
         return self._granted(*(Answer(200, reply) for reply in replies))
 
     async def _reserve_each(self):
@@ -264,6 +293,13 @@ class Shop:
         """Move, resize or partly release a reservation, and return its id afterwards."""
         kind = self._random.random()
         quantity = self._random.randint(1, 4)
+        slots = self._stay(id.partition("~")[0])
+        if slots and kind < 0.4:
+            quantity = self._random.choice([None, quantity])
+            body = _given(reservation_id=id, quantity=quantity, slots=slots)
+            answer = await self._call("change", body, *_about(id, "resize", quantity, None, slots))
+            self.did[f"other slots {answer.code}"] += 1
+            return id
         if kind < 0.6:
             return await self._move(id, self._random.choice([None, quantity]))
         if kind < 0.9:
@@ -278,15 +314,16 @@ class Shop:
         hold_s = None
         if self._random.random() < 0.2:
             hold_s = HOLD_S
+        slots = self._stay(target)
         answer = await self._write(
-            "change", _given(reservation_id=id, pool_id=target, quantity=quantity, hold_s=hold_s)
+            "change", _given(reservation_id=id, pool_id=target, quantity=quantity, hold_s=hold_s, slots=slots or None)
         )
         # A rejection is recorded only at the pool that gave it. The model notices if the other pool has changed.
-        if answer.code not in ("insufficient-capacity", "pool-closed"):
+        if answer.code not in ("insufficient-capacity", "pool-closed", "slot-not-found"):
             self._record(began_us, answer, *_about(id, "depart", quantity, hold_s))
-        if answer.code in ("ok", "insufficient-capacity", "pool-closed"):
+        if answer.code in ("ok", "insufficient-capacity", "pool-closed", "slot-not-found"):
             units = quantity or answer.body.get("quantity") or answer.body.get("requested", 1)
-            self._record(began_us, answer, target, "arrive", units)
+            self._record(began_us, answer, target, "arrive", units, slots)
         if answer.code == "ok" and self._random.random() < 0.3:
             # The customer cancels with the id in the first confirmation mail.
             await self._release(id)
@@ -344,16 +381,19 @@ class Shop:
         way = self._random.random()
         if way < 0.1:
             answer, again = await asyncio.gather(self._ask(path, body, key), self._ask(path, body, key))
-            self._compare(path, answer, again)
-            return answer
+            if again.code == "slot-not-found":
+                return self._compare(path, again, answer)
+            return self._compare(path, answer, again)
         answer = await self._ask(path, body, key)
         if way < 0.25:
-            self._compare(path, answer, await self._ask(path, body, key))
+            return self._compare(path, answer, await self._ask(path, body, key))
         return answer
 
     def _compare(self, path, first, again):
-        if first != again:
+        """Return the answer that counts. An unknown slot does not use up the key."""
+        if first != again and first.code != "slot-not-found":
             self._findings.append(f"[P3] one key of {path} got {first} and {again}")
+        return again
 
     async def _call(self, path, body, *call):
         began_us = _now_us()

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from actorkit.sharding.placement import place
-from tests.capacity_service.shop import OUTCOMES, Shop
+from tests.capacity_service.shop import OUTCOMES, SLOT_OUTCOMES, Shop
 from tests.processes.callers import pools_of_all_shards
 from tests.processes.nodes import processes
 from tests.processes.shop_front import Balancer, final_contents, restart
@@ -22,11 +22,17 @@ NAMES = ["n1", "n2", "n3"]
 
 @pytest.mark.heavy
 @pytest.mark.verifies("P14", "P24")
-async def test_holds_and_moves_stay_right_through_a_deploy_and_a_kill(tmp_path, postgres, sim_seed):
+@pytest.mark.parametrize("has_slots", [False, True])
+async def test_holds_and_moves_stay_right_through_a_deploy_and_a_kill(tmp_path, postgres, sim_seed, has_slots):
     async with processes(tmp_path, NAMES, journal=f"{postgres.url}&schema={postgres.new_schema()}") as nodes:
         await nodes.start_all()
         pool_on = dict(zip(place(nodes.shards, NAMES), pools_of_all_shards(nodes.shards), strict=True))
-        shop = Shop(Balancer(nodes).send, sim_seed, pools=(pool_on["n1"], pool_on["n2"]))
+        pools = pool_on["n1"], pool_on["n2"]
+        shop = Shop(Balancer(nodes).send, sim_seed, pools=pools)
+        outcomes = OUTCOMES
+        if has_slots:
+            shop.with_slots = pools
+            outcomes = OUTCOMES | SLOT_OUTCOMES
         await shop.create_pools()
 
         async def further(*outcomes):
@@ -43,7 +49,7 @@ async def test_holds_and_moves_stay_right_through_a_deploy_and_a_kill(tmp_path, 
             await nodes[0].kill()
             await nodes.formed(nodes.all[1:])
             await further("confirm ok", "arrive ok")
-            await until(lambda: set(shop.did) >= OUTCOMES, "every kind of answer has occurred")
+            await until(lambda: set(shop.did) >= outcomes, "every kind of answer has occurred")
         await shop.take_stock(within_s=60)
         findings = shop.findings(await final_contents(nodes))
     print(shop.did)

@@ -5,7 +5,7 @@ Requests go through the service's own aiohttp application, without sockets.
 
 import asyncio
 import json
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import cache, partial
 from types import SimpleNamespace
@@ -32,13 +32,15 @@ _SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events
 _VIEWS_WITHIN_S = 5
 
 
-def run_shop(seed, *, has_faults, seconds=6.0):
+def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
     """Return the shop and the findings. Without faults, no request may fail, and holds must be freed on time."""
     clusters = SimulatedClusters(seed)
+    clocks = []
 
     async def story():
         cluster = await clusters(Pool, nodes=3, settings=_SETTINGS, swarm_s=seconds * has_faults)
-        shop = Shop(_Balancer(cluster, seed).send, seed)
+        clocks.append(cluster.world.nodes[0].clock)
+        shop = Shop(_Balancer(cluster, seed).send, seed, with_slots=with_slots)
         await shop.create_pools()
         async with shop.busy():
             await asyncio.sleep(seconds)
@@ -54,15 +56,20 @@ def run_shop(seed, *, has_faults, seconds=6.0):
         return shop, await read_contents(cluster.world.stored)
 
     with (
-        # The routes read real clocks for a metric and for ``as_of``, neither of which is checked here.
+        # The routes read real clocks for a metric, and for the times of an order and of ``as_of``.
         patch.object(routes, "time", SimpleNamespace(perf_counter=lambda: 0.0)),
-        patch.object(routes, "datetime", SimpleNamespace(now=partial(datetime.fromtimestamp, 0))),
+        patch.object(
+            routes,
+            "datetime",
+            SimpleNamespace(now=lambda zone: datetime.fromtimestamp(clocks[0].wall_us() / 1e6, zone)),
+        ),
         patch.object(routes, "_duration_of", lambda *_: SimpleNamespace(observe=lambda _: None)),
     ):
         shop, contents = clusters.run(story())
     if has_faults:
         return shop, shop.findings(contents)
-    return shop, shop.findings(contents, freed_within_s=1) + [f"[failed] {each}" for each in shop.failures]
+    findings = [f"[failed] {each}" for each in shop.failures] + [f"[ends] {each}" for each in shop.split_orders]
+    return shop, shop.findings(contents, freed_within_s=1) + findings
 
 
 class _Balancer:
@@ -257,3 +264,29 @@ MUTATIONS = {
     "list": (_wrapping(routes, "parse_list_query", _skipping_one), "[list]"),
 }
 """For each rule, a patch that breaks it, and a text in the finding."""
+
+
+def _checking_one_slot(check, state, wanted, now):
+    return check(state, dict([*wanted.items()][:1]), now)
+
+
+def _counting_own_units_as_taken(_original, known, slots, quantity):
+    return dict.fromkeys(known.slots, -known.held) | dict.fromkeys(slots, quantity)
+
+
+def _naming_one_slot(in_slots, state, event, slots):
+    return in_slots(state, event, slots[:1])
+
+
+def _greatest_remaining(remaining_in, state, slots):
+    return max(remaining_in(state, (slot,)) for slot in slots)
+
+
+SLOT_MUTATIONS = {
+    "every slot": (_wrapping(domain, "_check_room", _checking_one_slot), "[A]"),
+    "own units": (_wrapping(domain, "_differences", _counting_own_units_as_taken), "has the differences"),
+    "freed slots": (_wrapping(domain, "_in_slots", _naming_one_slot), "[slots]"),
+    "least": (_wrapping(domain.PoolState, "remaining_in", _greatest_remaining), "[D]"),
+    "one end": (_wrapping(routes, "_ending_together", lambda *_: nullcontext()), "[ends]"),
+}
+"""The same for pools with slots."""

@@ -2,13 +2,14 @@
 
 import pytest
 
-from tests.capacity_service.shop import OUTCOMES
-from tests.simulation.holds import MUTATIONS, run_shop
+from tests.capacity_service.shop import OUTCOMES, SLOT_OUTCOMES
+from tests.simulation.holds import MUTATIONS, SLOT_MUTATIONS, run_shop
 from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.slow
 
 SEEDS_MAX = 10
+BOTH = ("east", "west")
 
 
 @pytest.mark.heavy
@@ -16,6 +17,20 @@ def test_without_faults_no_request_fails_and_each_hold_is_freed_within_a_second(
     shop, findings = run_shop(1, has_faults=False, seconds=8)
     assert not findings, "\n".join(findings)
     assert not OUTCOMES - set(shop.did)
+
+
+@pytest.mark.heavy
+def test_without_faults_no_request_for_slots_fails():
+    shop, findings = run_shop(1, has_faults=False, seconds=8, with_slots=BOTH)
+    assert not findings, "\n".join(findings)
+    assert not (OUTCOMES | SLOT_OUTCOMES) - set(shop.did)
+
+
+@pytest.mark.verifies("P14", "P24")
+@pytest.mark.parametrize("offset", slow_after(0, range(100), long_after=2))
+def test_a_shop_with_slots_follows_its_model_under_faults(offset, sim_seed):
+    _, findings = run_shop(sim_seed + offset, has_faults=True, with_slots=BOTH[offset % 2 :])
+    assert not findings, "\n".join(findings)
 
 
 @pytest.mark.verifies("P14", "P24")
@@ -34,4 +49,15 @@ def test_without_a_rule_of_the_shop_its_violation_is_found(name, sim_seed):
     mutate, text = MUTATIONS[name]
     with mutate():
         runs = (run_shop(seed, has_faults=False, seconds=2) for seed in range(sim_seed, sim_seed + SEEDS_MAX))
+        assert any(text in finding for _, findings in runs for finding in findings)
+
+
+@pytest.mark.mutation
+@pytest.mark.pure
+@pytest.mark.parametrize("name", slow_after(0, SLOT_MUTATIONS, long_after=2))
+def test_without_a_rule_of_slots_its_violation_is_found(name, sim_seed):
+    mutate, text = SLOT_MUTATIONS[name]
+    with mutate():
+        seeds = range(sim_seed, sim_seed + SEEDS_MAX)
+        runs = (run_shop(seed, has_faults=False, seconds=2, with_slots=BOTH) for seed in seeds)
         assert any(text in finding for _, findings in runs for finding in findings)

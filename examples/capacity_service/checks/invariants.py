@@ -1,9 +1,10 @@
 """The invariants of pools, checked against the clients' answers and the journal.
 
-- A: no reservation was granted beyond the capacity at that time, in a closed pool, or from ``closes_at`` on.
+- A: no reservation was granted beyond a pool's or slot's capacity, in a closed pool, or from ``closes_at`` on.
 - B: every acknowledged reservation is there exactly once.
 - C: every acknowledged release is effective.
 - D: what remains is the capacity less what is held, and never negative, in every answer.
+- slots: an event names the slots that it changes, and has the right sums.
 - P24: of a request for several pools, every reservation was granted or none.
 - holds: a hold is confirmed or extended before its ``expires_at``, or freed after it, and never both.
 - moves: the successor of a moved reservation was granted, and has no other predecessor.
@@ -14,6 +15,7 @@ Both sides are plain data: a recorded history, and the pools' events as any read
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -67,6 +69,17 @@ class PoolFacts(msgspec.Struct):
     closes_at: datetime | None = None
     closings: dict[int, datetime] = {}
     """The ``closes_at`` that had passed, by the version of each event that has closed the pool after one."""
+    slot_capacity: dict[str, int] | None = None
+    """The slots that are on sale, if the pool has slots."""
+    slot_reserved: dict[str, int] = {}
+    slots: dict[str, dict[int, list[str]]] = {}
+    """The slots of each reservation, by the version of the event that gave them."""
+    slots_remaining: list[dict[str, int]] = msgspec.field(default_factory=lambda: [{}])
+    """The remaining units of each slot after each event."""
+
+    def slots_of(self, part: str, version: int) -> list[str]:
+        given = self.slots.get(part, {})
+        return given.get(max((each for each in given if each <= version), default=0), [])
 
     def can_expire(self, part: str) -> bool:
         return part in self.expires_at and part not in self.confirmed and self.held[part] > 0
@@ -79,13 +92,62 @@ def pools_of(records: Iterable[Recorded]) -> tuple[dict[str, PoolFacts], list[Vi
     for record in records:
         if record.sequence and record.stream.startswith("pool/"):
             pool = pools.setdefault(record.stream, PoolFacts())
-            violations += _take(pool, record)
-            pool.remaining.append(max(0, pool.capacity - pool.reserved))
+            event: dict[str, Any] = msgspec.msgpack.decode(record.payload)
+            held_before = pool.held.get(event.get("part", ""), 0)
+            violations += _take(pool, record, event)
+            if record.type == "pool-created-with-slots":
+                pool.slot_capacity = {}
+            if pool.slot_capacity is None:
+                pool.remaining.append(max(0, pool.capacity - pool.reserved))
+            else:
+                violations += _take_slots(pool, record, event, held_before)
     return pools, violations
 
 
-def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
-    event: dict[str, Any] = msgspec.msgpack.decode(record.payload)
+def _take_slots(pool: PoolFacts, record: Recorded, event: dict[str, Any], held_before: int) -> Iterator[Violation]:
+    """Follow an event that ``_take`` has taken, slot by slot."""
+    capacities = pool.slot_capacity
+    assert capacities is not None
+    where = f"event {record.sequence}"
+    differences: Counter[str] = Counter()
+    if "part" in event:
+        part = event["part"]
+        before = pool.slots_of(part, record.sequence)
+        if record.type in ("reserved", "held", "resized") and "slots" in event:
+            pool.slots.setdefault(part, {})[record.sequence] = event["slots"]
+        elif record.type not in ("confirmed", "resized") and event.get("slots") != before:
+            yield Violation("slots", record.stream, f"{where} names {event.get('slots')}, but {part} has {before}")
+        differences.update(dict.fromkeys(pool.slots_of(part, record.sequence), pool.held.get(part, 0)))
+        differences.subtract(dict.fromkeys(before, held_before))
+    else:
+        for slot, capacity in event.get("slots", {}).items():
+            capacities[slot] = capacity
+            if capacity is None:
+                del capacities[slot]
+    for slot, units in differences.items():
+        reserved = pool.slot_reserved.get(slot, 0) + units
+        pool.slot_reserved[slot] = reserved
+        if units > 0 and reserved > capacities.get(slot, 0):
+            what = f"{where} grants {units} in {slot}, so that {reserved} are reserved of {capacities.get(slot)}"
+            yield Violation("A", record.stream, what)
+    if any(units > 0 for units in differences.values()):
+        yield from _check_open(pool, record, f"{where} grants units")
+    units = sum(differences[slot] for slot in capacities)
+    sums = {
+        "capacity": sum(capacities.values()),
+        "reserved": sum(pool.slot_reserved.get(slot, 0) for slot in capacities),
+        "units": units if record.type == "resized" else -units,
+        "differences": {slot: units for slot, units in differences.items() if units},
+    }
+    for name, right in sums.items():
+        if event.get(name, right) != right:
+            yield Violation("slots", record.stream, f"{where} has the {name} {event[name]}, not {right}")
+    remaining = {slot: max(0, each - pool.slot_reserved.get(slot, 0)) for slot, each in capacities.items()}
+    pool.slots_remaining.append(remaining)
+    pool.remaining.append(sum(remaining.values()))
+
+
+def _take(pool: PoolFacts, record: Recorded, event: dict[str, Any]) -> Iterator[Violation]:
     part, quantity = event.get("part", ""), event.get("quantity", 0)
     where = f"event {record.sequence}"
     now = _EPOCH + timedelta(microseconds=record.time_us)
@@ -101,6 +163,8 @@ def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
     match record.type:
         case "pool-created" | "pool-changed":
             pool.capacity = event.get("capacity", pool.capacity)
+        case "pool-created-with-slots":
+            pool.closed = event.get("closed", False)
         case "pool-closed" | "pool-opened":
             pool.capacity = event.get("capacity", pool.capacity)
             pool.closed = record.type == "pool-closed"
@@ -155,12 +219,18 @@ def _add_units(pool: PoolFacts, record: Recorded, part: str, units: int) -> Iter
     pool.reserved += units
     pool.held[part] = pool.held.get(part, 0) + units
     grant = f"event {record.sequence} grants {units}"
-    if units > 0 and pool.reserved > pool.capacity:
+    if units <= 0 or pool.slot_capacity is not None:
+        return
+    if pool.reserved > pool.capacity:
         what = f"{grant}, so that {pool.reserved} are reserved of a capacity of {pool.capacity}"
         yield Violation("A", record.stream, what)
-    if units > 0 and pool.closed:
+    yield from _check_open(pool, record, grant)
+
+
+def _check_open(pool: PoolFacts, record: Recorded, grant: str) -> Iterator[Violation]:
+    if pool.closed:
         yield Violation("A", record.stream, f"{grant} in a closed pool")
-    elif units > 0 and pool.closes_at is not None and pool.closes_at <= pool.times[record.sequence]:
+    elif pool.closes_at is not None and pool.closes_at <= pool.times[record.sequence]:
         yield Violation("A", record.stream, f"{grant} after the pool's closing time")
 
 
@@ -261,16 +331,17 @@ def expiries(history: History, pools: Mapping[str, PoolFacts]) -> list[Operation
 
 def check_pools(history: History | Iterable[Operation], pools: Mapping[str, PoolFacts]) -> list[Violation]:
     """Check the answers in the history against the pools in the journal, which ``pools_of`` returns."""
-    recorded = history.operations if isinstance(history, History) else history
+    recorded = history.operations if isinstance(history, History) else list(history)
     operations = [call for operation in recorded for call in operation.calls]
     violations: list[Violation] = []
+    in_orders = {operation.number for operation in recorded if operation.is_transaction}
     executed: set[tuple[str, str]] = set()
     for operation in operations:
         if not operation.entity.startswith("pool/"):
             continue
         pool = pools.get(operation.entity, PoolFacts())
         if operation.outcome is Outcome.REPLIED:
-            violations += _check_reply(operation, pool)
+            violations += _check_reply(operation, pool, operation.number in in_orders)
         if operation.code == "reservation-expired" and operation.arguments[0] in pool.confirmed:
             what = f"operation {operation.number} found {operation.arguments[0]} expired, and yet it is confirmed"
             violations.append(Violation("holds", operation.entity, what))
@@ -303,7 +374,7 @@ def check_all_or_nothing(requests: Mapping[str, Collection[str]], pools: Mapping
     return violations
 
 
-def _check_reply(operation: Operation, pool: PoolFacts) -> Iterator[Violation]:
+def _check_reply(operation: Operation, pool: PoolFacts, is_in_order: bool) -> Iterator[Violation]:
     reply: dict[str, Any] = operation.value
     version: int | None = reply.get("version")
     # The answer to a move describes the pool of arrival.
@@ -314,10 +385,17 @@ def _check_reply(operation: Operation, pool: PoolFacts) -> Iterator[Violation]:
     if version > last:
         yield Violation("I", subject, f"{who} was answered from version {version}, the journal ends with {last}")
         return
-    if reply["remaining"] != pool.remaining[version]:
-        what = f"{who} says that {reply['remaining']} remain in version {version}, not {pool.remaining[version]}"
-        yield Violation("D", subject, what)
     part = str(reply.get("reservation_id", "")).partition("~")[2]
+    remaining = pool.remaining[version]
+    if part and pool.slot_capacity is not None:
+        slots = pool.slots_of(part, version)
+        remaining = min((each for slot, each in pool.slots_remaining[version].items() if slot in slots), default=0)
+        if operation.name != "release" and reply.get("slots") != slots:
+            yield Violation("slots", subject, f"{who} says that {part} has {reply.get('slots')}, not {slots}")
+    if reply["remaining"] != remaining:
+        yield Violation(
+            "D", subject, f"{who} says that {reply['remaining']} remain in version {version}, not {remaining}"
+        )
     if operation.name in _GRANTING and pool.grants.get(version) != (part, reply["quantity"]):
         there = pool.grants.get(version) or "no reservation"
         what = f"{who} granted {reply['quantity']} as {part}, but event {version} is {there}"
@@ -327,10 +405,14 @@ def _check_reply(operation: Operation, pool: PoolFacts) -> Iterator[Violation]:
         right = pool.first_expires_at.get(part)
         # A client's own id may be repeated with another ``hold_s``, and then gets the first answer.
         if answered == right and operation.name == "hold" and operation.arguments[1] is None:
-            right = pool.times[version] + timedelta(seconds=operation.arguments[2])
+            length = timedelta(seconds=operation.arguments[2])
+            right = pool.times[version] + length
+            # The holds of one order count from its arrival, by the clock of the node that got it.
+            if is_in_order and answered and abs(answered - right) <= min(length / 2, timedelta(seconds=10)):
+                right = answered
         if answered != right:
             yield Violation("holds", subject, f"{who} says that {part} expires at {answered}, not {right}")
-    elif operation.name == "resize" and any(operation.arguments[2:]) and version in pool.extensions:
+    elif operation.name == "resize" and any(operation.arguments[2:3]) and version in pool.extensions:
         answered = msgspec.convert(reply.get("expires_at"), datetime | None)
         right = pool.times[version] + timedelta(seconds=operation.arguments[2])
         if answered != right or pool.extensions[version] != right:

@@ -2,13 +2,17 @@
 
 It shares no code with ``domain``, so a mistake in either one shows. Its operations are:
 
-- ``change({"capacity": 8})`` and ``adjust(wanted, add_capacity, if_version, closed)``
+- ``change({"capacity": 8})`` or ``change({"slots": {"mon": 8}})``
+- ``adjust(wanted, add_capacity, if_version, closed)``
 - ``reserve(quantity, part)``, ``hold(quantity, part, hold_s)`` and ``confirm(part)``
 - ``resize(part, quantity)``, with an optional ``hold_s``
 - ``release(part, quantity)``, with an optional ``only_unconfirmed``
 - ``depart(part, quantity)`` and ``arrive(quantity)``: the two halves of a move, which both get the move's answer
 - ``describe()`` and ``reservation(part)``
 - ``expire(part)`` and ``close(version)``, which ``invariants.expiries`` takes from the journal
+
+In a pool with slots, they are the last argument of ``reserve``, ``hold`` and ``arrive``, and may follow the
+``hold_s`` of ``resize``. The model treats the capacity of any other pool as one slot without a name.
 
 The model has no clock, so any unconfirmed hold may be overdue, and any ``closes_at`` may have passed.
 ``invariants`` checks the times.
@@ -32,6 +36,9 @@ __all__ = ["Granted", "PoolModel", "PoolSeen"]
 _DAY_US = 24 * 3600 * 1_000_000
 _CAPACITY_MAX = 1_000_000_000
 _ATTRIBUTES = ("region", "starts_at", "ends_at", "labels")
+_SLOTS_AT = {"reserve": 2, "hold": 3, "arrive": 1, "resize": 3}
+_UNNAMED = ("",)
+_Numbers = tuple[tuple[str, int], ...]
 
 
 class Granted(NamedTuple):
@@ -52,6 +59,8 @@ class Granted(NamedTuple):
     """The successor's id, if the reservation has moved. It is empty if the answer to the move was lost."""
     extended_to: str | None = None
     """The hold's new end, if it has got one. It is empty if that answer was lost."""
+    slots: tuple[str, ...] = _UNNAMED
+    first_slots: tuple[str, ...] = _UNNAMED
 
     @property
     def can_expire(self) -> bool:
@@ -70,8 +79,10 @@ class PoolSeen(NamedTuple):
     """A possible state of a pool."""
 
     version: int = 0
-    capacity: int = 0
-    reserved: int = 0
+    capacities: _Numbers = ()
+    """The slots that are on sale, sorted."""
+    taken: _Numbers = ()
+    """The reserved units of each slot that has any, sorted."""
     attributes: tuple[Any, ...] = (None, None, None, ())
     granted: PersistentMap[str, Granted] = PersistentMap()
     nameless: tuple[Granted, ...] = ()
@@ -80,8 +91,28 @@ class PoolSeen(NamedTuple):
     closes_at: str | None = None
 
     @property
-    def remaining(self) -> int:
-        return max(0, self.capacity - self.reserved)
+    def has_slots(self) -> bool:
+        return self.version > 0 and "" not in dict(self.capacities)
+
+    def numbers(self) -> dict[str, dict[str, int]]:
+        """Describe each slot that is on sale."""
+        numbers: dict[str, dict[str, int]] = {}
+        for slot, capacity in self.capacities:
+            reserved = dict(self.taken).get(slot, 0)
+            numbers[slot] = {"capacity": capacity, "reserved": reserved, "remaining": max(0, capacity - reserved)}
+        return numbers
+
+    def total(self, name: str) -> int:
+        return sum(slot[name] for slot in self.numbers().values())
+
+    def remaining_in(self, slots: Collection[str]) -> int:
+        return min((each["remaining"] for slot, each in self.numbers().items() if slot in slots), default=0)
+
+    def taking(self, slots: Collection[str], units: int) -> PoolSeen:
+        taken = dict(self.taken)
+        for slot in slots:
+            taken[slot] = taken.get(slot, 0) + units
+        return self._replace(taken=tuple(sorted(each for each in taken.items() if each[1])))
 
 
 class _Answer(NamedTuple):
@@ -99,7 +130,9 @@ class PoolModel(Model[PoolSeen]):
     """One pool. ``forget_after_us``: how long after its release a reservation may be forgotten."""
 
     reads = frozenset({"describe", "reservation"})
-    refusals_decided_anew = frozenset({"pool-not-found", "reservation-not-found", "invalid-request", "overloaded"})
+    refusals_decided_anew = frozenset(
+        {"pool-not-found", "slot-not-found", "reservation-not-found", "invalid-request", "overloaded"}
+    )
 
     def __init__(self, *, forget_after_us: int = _DAY_US) -> None:
         self._forget_after_us = forget_after_us
@@ -121,8 +154,8 @@ class PoolModel(Model[PoolSeen]):
             return "no pool yet"
         nameless = f" and {len(state.nameless)} that no client was told about" if state.nameless else ""
         return (
-            f"version {state.version}, capacity {state.capacity}, reserved {state.reserved}, remaining "
-            f"{state.remaining}, {len(state.granted)} reservations{nameless}"
+            f"version {state.version}, capacity {state.total('capacity')}, reserved {state.total('reserved')}, "
+            f"remaining {state.total('remaining')}, {len(state.granted)} reservations{nameless}"
         )
 
     def expected(self, state: PoolSeen, operation: Operation) -> str:
@@ -154,7 +187,7 @@ class PoolModel(Model[PoolSeen]):
                 adjusted = [
                     _adjust(state, pool_id, each, add_capacity, if_version) for each in _by_the_clock(state, wanted)
                 ]
-                if closed is False and wanted.get("closes_at") not in (None, state.closes_at):
+                if closed is False and wanted.get("closes_at") is not None:
                     return [adjusted[0], _Answer(state, {}, "invalid-request")]
                 return adjusted
             case "close":
@@ -200,11 +233,14 @@ class PoolModel(Model[PoolSeen]):
     def _reserve(self, state: PoolSeen, pool_id: str, operation: Operation) -> Iterator[_Answer]:
         quantity, part, *_ = operation.arguments
         is_hold = operation.name == "hold"
+        slots = _slots_in(operation) or _UNNAMED
         known = None if part is None else state.granted.get(part)
+        if not _fit(state, slots):
+            known = None
         if part is not None and known is not None:
             yield from _too_late(state, known)
-            if known.held and known.quantity == quantity:
-                yield _Answer(state, _grant(pool_id, part, known))
+            if known.held and known.quantity == quantity and {*known.first_slots} == {*slots}:
+                yield _Answer(state, _grant(pool_id, part, known._replace(slots=known.first_slots)))
             elif known.held:
                 yield _rejection(state, "reservation-conflict")
             if not self._may_be_forgotten(known, operation):
@@ -224,24 +260,43 @@ def _too_late(state: PoolSeen, known: Granted) -> Iterator[_Answer]:
         yield _rejection(state, f"reservation-{known.status}", **_shown_successor(known))
 
 
-def _no_room(state: PoolSeen, quantity: int) -> _Answer | None:
-    """Return the rejection if the pool cannot grant this many more units."""
-    if not state.version:
-        return _Answer(state, {}, "pool-not-found")
-    if state.closed:
+def _slots_in(operation: Operation) -> tuple[str, ...]:
+    for slots in operation.arguments[_SLOTS_AT[operation.name] :]:
+        return tuple(slots)
+    return ()
+
+
+def _fit(state: PoolSeen, slots: tuple[str, ...]) -> bool:
+    return state.has_slots == (slots != _UNNAMED) and len({*slots}) == len(slots)
+
+
+def _no_room(state: PoolSeen, more: Mapping[str, int]) -> _Answer | None:
+    """Return the rejection if the pool cannot grant this many more units in each slot."""
+    numbers = state.numbers()
+    for slot in more:
+        if slot not in numbers:
+            return _Answer(state, {"slot": slot}, "slot-not-found")
+    if state.closed and more:
         return _rejection(state, "pool-closed")
-    if quantity > state.remaining:
-        return _rejection(state, "insufficient-capacity", remaining=state.remaining, requested=quantity)
+    for slot, units in more.items():
+        remaining = numbers[slot]["remaining"]
+        if units > remaining:
+            return _rejection(state, "insufficient-capacity", remaining=remaining, requested=units, slot=slot or None)
     return None
 
 
 def _new_grant(state: PoolSeen, pool_id: str, operation: Operation, part: str | None, *, is_hold: bool) -> _Answer:
     quantity = operation.arguments[0]
-    rejection = _no_room(state, quantity)
+    slots = _slots_in(operation) or _UNNAMED
+    if not state.version:
+        return _Answer(state, {}, "pool-not-found")
+    if not _fit(state, slots):
+        return _Answer(state, {}, "invalid-request")
+    rejection = _no_room(state, dict.fromkeys(slots, quantity))
     if rejection is not None:
         return rejection
-    after = state._replace(version=state.version + 1, reserved=state.reserved + quantity)
-    granted = Granted(quantity, quantity, after.remaining, after.version)
+    after = state.taking(slots, quantity)._replace(version=state.version + 1)
+    granted = Granted(quantity, quantity, after.remaining_in(slots), after.version, slots=slots, first_slots=slots)
     if is_hold:
         granted = granted._replace(hold="unconfirmed", expires_at=_answered_expiry(operation))
     elif operation.name == "arrive":
@@ -274,10 +329,17 @@ def _shown_successor(known: Granted) -> dict[str, str | None]:
     return {"moved_to": known.moved_to}
 
 
+def _shown_slots(known: Granted) -> dict[str, list[str] | None]:
+    if known.slots == _UNNAMED:
+        return {"slots": None}
+    return {"slots": [*known.slots]}
+
+
 def _stored(state: PoolSeen, part: str, changed: Granted) -> PoolSeen:
     """Return the pool's next version, in which one reservation has changed."""
-    reserved = state.reserved + changed.held - state.granted[part].held
-    return state._replace(version=state.version + 1, reserved=reserved, granted=state.granted.set(part, changed))
+    before = state.granted[part]
+    state = state.taking(before.slots, -before.held).taking(changed.slots, changed.held)
+    return state._replace(version=state.version + 1, granted=state.granted.set(part, changed))
 
 
 def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Iterator[_Answer]:
@@ -294,7 +356,7 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
     if operation.name == "release":
         only_unconfirmed = any(operation.arguments[2:])
     elif operation.name in ("resize", "depart"):
-        extends = any(operation.arguments[2:])
+        extends = any(operation.arguments[2:3])
     if extends and not known.can_expire:
         yield _rejection(state, "reservation-conflict")
     elif only_unconfirmed and not known.can_expire:
@@ -309,7 +371,8 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
         yield _reservation(state, pool_id, part)
     elif operation.name == "resize":
         end = _answered_expiry(operation) if extends else None
-        yield _resize(state, pool_id, part, operation.arguments[1] or known.held, end)
+        slots = _slots_in(operation) or known.slots
+        yield _resize(state, pool_id, part, operation.arguments[1] or known.held, slots, end)
     elif operation.name == "depart":
         quantity = operation.arguments[1] or known.held
         successor = ""
@@ -323,20 +386,28 @@ def _use_reservation(state: PoolSeen, pool_id: str, operation: Operation) -> Ite
         yield _Answer(after, {"freed": known.held, "version": after.version})
 
 
-def _resize(state: PoolSeen, pool_id: str, part: str, quantity: int, end: str | None) -> _Answer:
+def _resize(
+    state: PoolSeen, pool_id: str, part: str, quantity: int, slots: tuple[str, ...], end: str | None
+) -> _Answer:
     known = state.granted[part]
-    if quantity > known.held:
-        rejection = _no_room(state, quantity - known.held)
-        if rejection is not None:
-            return rejection
+    if not _fit(state, slots):
+        return _Answer(state, {}, "invalid-request")
+    more = {slot: quantity - known.held * (slot in known.slots) for slot in slots}
+    rejection = _no_room(state, {slot: units for slot, units in more.items() if units > 0})
+    if rejection is not None:
+        return rejection
     changed = known
+    if quantity != known.held or {*slots} != {*known.slots}:
+        changed = changed._replace(slots=slots)
     if quantity != known.held:
         changed = changed._replace(held=quantity, resized_to=quantity)
     if end is not None and end != _shown_expiry(known).get("expires_at"):
         changed = changed._replace(extended_to=end)
     if changed is not known:
         state = _stored(state, part, changed)
-    members = _grant(pool_id, part, Granted(quantity, quantity, state.remaining, state.version))
+    members = _grant(
+        pool_id, part, Granted(quantity, quantity, state.remaining_in(slots), state.version, slots=changed.slots)
+    )
     return _Answer(state, {**members, **_shown_expiry(changed)})
 
 
@@ -346,6 +417,7 @@ def _grant(pool_id: str, part: str, granted: Granted) -> dict[str, Any]:
         "quantity": granted.quantity,
         "remaining": granted.remaining,
         "version": granted.version,
+        **_shown_slots(granted),
     }
     if granted.expires_at:
         members["expires_at"] = granted.expires_at
@@ -377,7 +449,7 @@ def _adjust(
     if if_version not in (None, state.version):
         return _rejection(state, "version-conflict")
     if add_capacity is not None:
-        capacity = state.capacity + add_capacity
+        capacity = state.total("capacity") + add_capacity
         if not state.version or "capacity" in wanted or not 0 <= capacity <= _CAPACITY_MAX:
             return _Answer(state, {}, "invalid-request")
         wanted = {**wanted, "capacity": capacity}
@@ -391,14 +463,19 @@ def _change(state: PoolSeen, pool_id: str, wanted: Mapping[str, Any]) -> _Answer
     _, starts_at, ends_at, _ = attributes
     if not _in_order(starts_at, ends_at):
         return _Answer(state, {}, "invalid-request")
-    if not state.version and "capacity" not in wanted:
+    has_slots = state.has_slots if state.version else "slots" in wanted
+    if ("capacity" if has_slots else "slots") in wanted or not (state.version or has_slots or "capacity" in wanted):
         return _Answer(state, {}, "invalid-request")
-    after = state._replace(capacity=wanted.get("capacity", state.capacity), attributes=attributes)
+    capacities = {**dict(state.capacities), **wanted.get("slots", {})}
+    if "capacity" in wanted:
+        capacities[""] = wanted["capacity"]
+    on_sale = tuple(sorted(each for each in capacities.items() if each[1] is not None))
+    after = state._replace(capacities=on_sale, attributes=attributes)
     after = after._replace(closed=wanted.get("closed", state.closed))
     after = after._replace(closes_at=wanted.get("closes_at", state.closes_at))
     if after != state or not state.version:
         after = after._replace(version=state.version + 1)
-    return _Answer(after, _numbers(after, pool_id))
+    return _Answer(after, _numbers(after, pool_id, wanted.get("slots")))
 
 
 def _in_order(starts_at: str | None, ends_at: str | None) -> bool:
@@ -407,12 +484,14 @@ def _in_order(starts_at: str | None, ends_at: str | None) -> bool:
     return datetime.fromisoformat(starts_at) < datetime.fromisoformat(ends_at)
 
 
-def _numbers(state: PoolSeen, pool_id: str) -> dict[str, Any]:
+def _numbers(state: PoolSeen, pool_id: str, slots: Collection[str] | None) -> dict[str, Any]:
+    shown = None
+    if slots is not None:
+        shown = {slot: each for slot, each in state.numbers().items() if slot in slots}
     return {
         "pool_id": pool_id,
-        "capacity": state.capacity,
-        "reserved": state.reserved,
-        "remaining": state.remaining,
+        **{name: state.total(name) for name in ("capacity", "reserved", "remaining")},
+        "slots": shown,
         "version": state.version,
         "closed": state.closed or None,
     }
@@ -423,7 +502,8 @@ def _describe(state: PoolSeen, pool_id: str) -> _Answer:
         return _Answer(state, {}, "pool-not-found")
     *attributes, labels = state.attributes
     named = dict(zip(_ATTRIBUTES, [*attributes, dict(labels)], strict=True))
-    return _Answer(state, {**_numbers(state, pool_id), **named, "closes_at": state.closes_at})
+    slots = dict(state.capacities) if state.has_slots else None
+    return _Answer(state, {**_numbers(state, pool_id, slots), **named, "closes_at": state.closes_at})
 
 
 def _unknown(state: PoolSeen, part: str) -> _Answer:
@@ -447,7 +527,7 @@ def _release(state: PoolSeen, pool_id: str, part: str, quantity: int | None, sen
         "pool_id": pool_id,
         "released": freed,
         "held": held,
-        "remaining": after.remaining,
+        "remaining": after.remaining_in(known.slots),
         "version": after.version,
         **_shown_successor(known),
     }
@@ -464,6 +544,7 @@ def _reservation(state: PoolSeen, pool_id: str, part: str) -> _Answer:
         "status": known.status,
         **_shown_expiry(known),
         **_shown_successor(known),
+        **_shown_slots(known),
     }
     if known.hold != "unknown":
         members["confirmed"] = known.hold == "confirmed"
