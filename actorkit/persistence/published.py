@@ -160,6 +160,8 @@ class Published(Generic[A, R_co]):
         encoding = self._encoding
         try:
             data = encoding.encode(value)
+            if type(value) is dict and encoding.is_flat(value) and len(data) <= PUBLISHED_MAX_BYTES:
+                return Shown(value.copy(), data)
             shown = encoding.decode(data)
             round_trips = not strictly and bool(shown == value)
             if round_trips and self._doubts_equality:

@@ -122,6 +122,7 @@ class Encoding:
         """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
         """A fast test that a value is immutable and would be decoded unchanged. False means only "not sure"."""
+        self._flat = _flat_classes(parts[0])
         checks = checks_of(declared)
         self.decode = checks.accepted.noting(self.decode)
         self.note_decoded: Callable[[Any], None] = checks.accepted.note
@@ -131,6 +132,11 @@ class Encoding:
             checks.prepare()
             self._checks = checks
             self.is_plain = _never
+
+    def is_flat(self, value: dict[Any, Any]) -> bool:
+        """Return whether decoding an encodable dict gives what ``dict.copy`` gives. False means only "not sure"."""
+        keys, values = self._flat
+        return keys.issuperset(map(type, value)) and values.issuperset(map(type, value.values())) and bool(value)
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
         """Check a query's reply. Return its encoded bytes and a safe copy.
@@ -339,6 +345,13 @@ def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bo
         return lambda value: type(value) is cls and are_plain(msgspec.structs.astuple(value), fields)
     classes = (_plain_classes(info),)
     return lambda value: are_plain((value,), classes)
+
+
+def _flat_classes(info: inspect.Type) -> tuple[frozenset[type[Any]], frozenset[type[Any]]]:
+    """Return the scalar classes of the keys and of the values, if the type is a dict without limits on its size."""
+    if not isinstance(info, inspect.DictType) or info != inspect.DictType(info.key_type, info.value_type):
+        return frozenset(), frozenset()
+    return _plain_classes(info.key_type) & {str}, _plain_classes(info.value_type) & {type(None), bool, int, float, str}
 
 
 def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:

@@ -1,29 +1,38 @@
-"""The rules of a pool: its events, the state that they add up to, and the decisions that make new events.
+"""The rules of a pool: the decisions that make new events from its state.
 
 A decision is a pure function of the state and its arguments. It returns one event, returns ``None`` if nothing changes,
 or raises a rejection. So each change raises the pool's version by exactly one.
 
 A pool has either one capacity or *slots*, such as the nights of a hotel, each with a capacity of its own. A reservation
 takes its quantity in each of its slots. In a pool without slots, its slots are the empty tuple.
-
-A released or expired reservation is remembered for a while, so that a late retry is recognized. The state may depend
-only on events, so they carry the time before which such reservations are forgotten. The successor of a moved
-reservation is remembered beyond that time, because the booking goes on.
 """
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
-from typing import Any, Final, Literal, TypeVar
+from datetime import datetime, timedelta
+from typing import Any, Final, TypeVar
 
-from msgspec import UNSET, Struct, UnsetType, field
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
-from actorkit import Event, State, added, applies
 from actorkit.errors import Rejected
-from examples.capacity_service.answers import Status
+from examples.capacity_service.events import (
+    Confirmed,
+    Expired,
+    Held,
+    PoolChanged,
+    PoolClosed,
+    PoolCreated,
+    PoolCreatedWithSlots,
+    PoolEvent,
+    PoolOpened,
+    Released,
+    Reserved,
+    Resized,
+    Slots,
+)
 from examples.capacity_service.ids import ID_WORDS, full_id, is_id
-from examples.capacity_service.packed_slots import pack_capacities
+from examples.capacity_service.state import EPOCH, Hold, PoolState, Reservation, slots_on_sale, tick_of
 
 __all__ = [
     "CAPACITY_MAX",
@@ -91,20 +100,15 @@ TEXT_MAX_CHARS: Final = 256
 
 _FORGOTTEN_PER_EVENT: Final = 100
 """Spreads the work of forgetting over several events when many releases have expired."""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_TICK: Final = timedelta(milliseconds=250)
-"""A pool indexes its unconfirmed holds by the *tick* of this length in which they end."""
 _OVERDUE_MAX: Final = 10
 """One command frees at most this many further holds, so that a pool serves its customers during a mass expiry."""
 _TICKS_SEARCHED_MAX: Final = 100
 """Bounds the search for those holds after a long outage."""
 _ORDER_MAX_S: Final = 10
-_MOVES_MAX: Final = 1_000_000
-"""A pool remembers the successors of this many reservations."""
 _WHOLE_POOL: Final = ("",)
 """Stands for the one capacity of a pool without slots."""
 
-Slots = tuple[str, ...]
+Freed = TypeVar("Freed", Released, Expired)
 
 
 # -------------------------------------------------------------------------------------------------------- rejections
@@ -160,406 +164,6 @@ class OtherTerms(Rejected, code="other-terms"):
 
 class PoolTooLarge(Rejected, code="overloaded", remembered=False):
     """The pool remembers as many reservations as it may."""
-
-
-# ------------------------------------------------------------------------------------------------------------ events
-
-
-class PoolCreated(Event, name="pool-created"):
-    """The pool exists from now on."""
-
-    capacity: int
-    region: str | None = None
-    starts_at: datetime | None = None
-    ends_at: datetime | None = None
-    labels: dict[str, str] = field(default_factory=dict[str, str])
-    closes_at: datetime | UnsetType = added(default=UNSET)
-
-
-class PoolChanged(Event, name="pool-changed", omit_defaults=True):
-    """Some members of the pool have new values; ``None`` removes an attribute, an absent member stays."""
-
-    capacity: int | UnsetType = UNSET
-    region: str | UnsetType | None = UNSET
-    starts_at: datetime | UnsetType | None = UNSET
-    ends_at: datetime | UnsetType | None = UNSET
-    labels: dict[str, str] | UnsetType = UNSET
-    closes_at: datetime | UnsetType | None = UNSET
-    slots: dict[str, int | None] | UnsetType = UNSET
-    """The slots with a new capacity. ``capacity`` and ``reserved`` are then the pool's new sums."""
-    reserved: int | UnsetType = UNSET
-
-
-class PoolCreatedWithSlots(PoolChanged, name="pool-created-with-slots"):
-    """The pool exists from now on. Code that knows no slots cannot read this event, and so cannot oversell them."""
-
-    closed: bool = False
-
-
-class PoolClosed(PoolChanged, name="pool-closed"):
-    """The pool is closed, or is created closed. The fields are the other changes of the same write."""
-
-
-class PoolOpened(PoolChanged, name="pool-opened"):
-    """The pool is open again. The fields are the other changes of the same write, and a ``closes_at`` that stays."""
-
-
-class Reserved(Event, name="reserved"):
-    """Units are held under a new reservation."""
-
-    part: str
-    quantity: int
-    forget_before_us: int = 0
-    confirmed: bool | UnsetType = UNSET
-    """Whether this is a confirmed hold that has moved here. ``UNSET`` counts as ``added``, and costs no call."""
-    slots: Slots | UnsetType = UNSET
-
-
-class Released(Event, name="released"):
-    """Some or all units of a reservation are free again."""
-
-    part: str
-    quantity: int
-    at_us: int
-    forget_before_us: int = 0
-    moved_to: str | None = added(default=None)
-    """The full id of the successor, if the units went to another pool."""
-    slots: Slots | UnsetType = UNSET
-    units: int | UnsetType = UNSET
-    """The sum of the freed units in the slots that are on sale."""
-
-
-class Held(Event, name="held"):
-    """Units are held under a new reservation, which expires unless it is confirmed."""
-
-    part: str
-    quantity: int
-    expires_at: datetime
-    forget_before_us: int = 0
-    slots: Slots | UnsetType = UNSET
-
-
-class Confirmed(Event, name="confirmed"):
-    """A hold no longer expires."""
-
-    part: str
-
-
-class Expired(Event, name="expired"):
-    """A hold was not confirmed in time, and its units are free again."""
-
-    part: str
-    quantity: int
-    at_us: int
-    forget_before_us: int = 0
-    slots: Slots | UnsetType = UNSET
-    units: int | UnsetType = UNSET
-    """The sum of the freed units in the slots that are on sale."""
-
-
-class Resized(Event, name="resized"):
-    """A reservation holds more units, or fewer if the difference is negative. A hold may also get another end."""
-
-    part: str
-    difference: int
-    expires_at: datetime | UnsetType = added(default=UNSET)
-    slots: Slots | UnsetType = UNSET
-    """All slots of the reservation from now on."""
-    differences: dict[str, int] | UnsetType = UNSET
-    """The additional units in each slot that has changed."""
-    units: int | UnsetType = UNSET
-    """The sum of the differences in the slots that are on sale."""
-
-
-PoolEvent = (PoolCreated | PoolCreatedWithSlots | PoolChanged | PoolClosed | PoolOpened) | (
-    Reserved | Released | Held | Confirmed | Expired | Resized
-)
-Freed = TypeVar("Freed", Released, Expired)
-
-
-# ------------------------------------------------------------------------------------------------------------- state
-
-
-class Hold(Struct, array_like=True, gc=False):
-    """The time limit of a reservation."""
-
-    expires_at: datetime
-    outcome: Literal["", "confirmed", "expired"] = ""
-    place: int = 0
-    """The index of an unconfirmed hold in its list of ``PoolState.ending``."""
-
-
-class Reservation(Struct, array_like=True, gc=False):
-    """A reservation. ``quantity``, ``remaining`` and ``version`` are its first answer, which each retry gets."""
-
-    quantity: int
-    held: int
-    remaining: int
-    version: int
-    hold: Hold | None = None
-    resized_to: int | None = None
-    slots: Slots = ()
-    first_slots: Slots = ()
-    """The slots of the first answer, if the reservation has got others since."""
-
-    @property
-    def expires_at(self) -> datetime | None:
-        """The end of a hold that still awaits its confirmation, or else ``None``."""
-        if self.hold is None or self.hold.outcome or not self.held:
-            return None
-        return self.hold.expires_at
-
-    @property
-    def is_confirmed(self) -> bool:
-        return self.hold is not None and self.hold.outcome == "confirmed"
-
-    @property
-    def status(self) -> Status:
-        if self.expires_at is not None:
-            return "unconfirmed"
-        if self.held:
-            return "held"
-        if self.hold is not None and self.hold.outcome == "expired":
-            return "expired"
-        return "released"
-
-
-class PoolState(State):
-    """A pool. Before its creation it has no events, and ``version`` is 0."""
-
-    version: int = 0
-    capacity: int = 0
-    reserved: int = 0
-    region: str | None = None
-    starts_at: datetime | None = None
-    ends_at: datetime | None = None
-    labels: dict[str, str] = field(default_factory=dict[str, str])
-    reservations: dict[str, Reservation] = field(default_factory=dict[str, Reservation])
-    released: list[tuple[int, str]] = field(default_factory=list[tuple[int, str]])
-    """The time in microseconds and the part of each reservation that holds nothing any more, oldest first."""
-    forgotten: int = 0
-    """The number of entries at the front of ``released`` whose reservations are forgotten."""
-    closed: bool = False
-    moved: dict[str, str] = field(default_factory=dict[str, str])
-    """The successor's full id for the part of each reservation that has moved to another pool, oldest first."""
-    ending: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
-    """The parts of the unconfirmed holds, by the tick in which they end. No list is empty."""
-    closes_at: datetime | None = None
-    first_ends: dict[str, datetime] = field(default_factory=dict[str, datetime])
-    """The ``expires_at`` of the first answer, for each active reservation whose hold has got another end."""
-    has_slots: bool = False
-    """If true, ``capacity``, ``reserved`` and ``remaining`` are the sums of the slots that are on sale."""
-    slot_capacity: dict[str, int] = field(default_factory=dict[str, int])
-    """The slots that are on sale."""
-    slot_remaining: dict[str, int] = field(default_factory=dict[str, int])
-    """The same slots, in the same order."""
-    slot_reserved: dict[str, int] = field(default_factory=dict[str, int])
-    """Also the slots that were taken out of the sale with units in them."""
-    packed_capacities: bytes = b""
-
-    @property
-    def exists(self) -> bool:
-        return self.version > 0
-
-    @property
-    def remaining(self) -> int:
-        if self.has_slots:
-            return sum(self.slot_remaining.values())
-        return max(0, self.capacity - self.reserved)
-
-    def remaining_in(self, slots: Slots) -> int:
-        """Return the least that remains in those of a reservation's slots that are on sale."""
-        if not slots:
-            return max(0, self.capacity - self.reserved)
-        remaining = self.slot_remaining
-        return min([remaining[slot] for slot in slots if slot in remaining], default=0)
-
-    @applies(PoolCreated)
-    def created(self, event: PoolCreated) -> None:
-        self.version += 1
-        self.capacity = event.capacity
-        self.region = event.region
-        self.starts_at = event.starts_at
-        self.ends_at = event.ends_at
-        self.labels = event.labels
-        if event.closes_at is not UNSET:
-            self.closes_at = event.closes_at
-
-    @applies(PoolChanged)
-    def changed(self, event: PoolChanged) -> None:
-        self.version += 1
-        if event.capacity is not UNSET:
-            self.capacity = event.capacity
-        if event.region is not UNSET:
-            self.region = event.region
-        if event.starts_at is not UNSET:
-            self.starts_at = event.starts_at
-        if event.ends_at is not UNSET:
-            self.ends_at = event.ends_at
-        if event.labels is not UNSET:
-            self.labels = event.labels
-        if event.closes_at is not UNSET:
-            self.closes_at = event.closes_at
-        if event.reserved is not UNSET:
-            self.reserved = event.reserved
-        if event.slots is not UNSET:
-            self._set_slots(event.slots)
-
-    @applies(PoolCreatedWithSlots)
-    def created_with_slots(self, event: PoolCreatedWithSlots) -> None:
-        self.has_slots = True
-        self.closed = event.closed
-        self.changed(event)
-
-    @applies(PoolClosed)
-    def was_closed(self, event: PoolClosed) -> None:
-        self.changed(event)
-        self.closed = True
-
-    @applies(PoolOpened)
-    def was_opened(self, event: PoolOpened) -> None:
-        self.closes_at = None  # The event repeats a time that stays.
-        self.changed(event)
-        self.closed = False
-
-    @applies(Reserved)
-    def granted(self, event: Reserved) -> None:
-        self.version += 1
-        self._forget(event.forget_before_us)
-        slots = event.slots or ()
-        self._add_units(slots, event.quantity)
-        remaining = self.remaining_in(slots)
-        self.reservations[event.part] = Reservation(
-            event.quantity, event.quantity, remaining, self.version, None, None, slots
-        )
-        if event.confirmed is True:
-            # The end of a confirmed hold is of no interest.
-            self.reservations[event.part].hold = Hold(_EPOCH, "confirmed")
-        # The id of a forgotten reservation can be used again.
-        if event.part in self.moved:
-            del self.moved[event.part]
-
-    @applies(Released)
-    def freed(self, event: Released) -> None:
-        self._free(event)
-        if event.moved_to is not None:
-            self.moved[event.part] = event.moved_to
-            if len(self.moved) > _MOVES_MAX:
-                del self.moved[next(iter(self.moved))]
-
-    @applies(Held)
-    def held(self, event: Held) -> None:
-        self.granted(Reserved(event.part, event.quantity, event.forget_before_us, UNSET, event.slots))
-        place = self._enter_tick(event.part, event.expires_at)
-        self.reservations[event.part].hold = Hold(event.expires_at, place=place)
-
-    @applies(Confirmed)
-    def confirmed(self, event: Confirmed) -> None:
-        self.version += 1
-        hold = self.reservations[event.part].hold
-        assert hold is not None
-        self._leave_tick(hold)
-        hold.outcome = "confirmed"
-
-    @applies(Expired)
-    def expired(self, event: Expired) -> None:
-        self._free(event)
-        hold = self.reservations[event.part].hold
-        assert hold is not None
-        hold.outcome = "expired"
-
-    @applies(Resized)
-    def resized(self, event: Resized) -> None:
-        self.version += 1
-        reservation = self.reservations[event.part]
-        self._add_units(reservation.slots, -reservation.held)
-        reservation.held += event.difference
-        if event.slots is not UNSET:
-            reservation.first_slots = reservation.first_slots or reservation.slots
-            reservation.slots = event.slots
-        self._add_units(reservation.slots, reservation.held)
-        if event.difference:
-            reservation.resized_to = reservation.held
-        if event.expires_at is not UNSET:
-            hold = reservation.hold
-            assert hold is not None
-            self._leave_tick(hold)
-            if event.part not in self.first_ends:
-                self.first_ends[event.part] = hold.expires_at
-            hold.place = self._enter_tick(event.part, event.expires_at)
-            hold.expires_at = event.expires_at
-
-    def _free(self, event: Released | Expired) -> None:
-        self.version += 1
-        self._forget(event.forget_before_us)
-        reservation = self.reservations[event.part]
-        self._add_units(reservation.slots, -event.quantity)
-        reservation.held -= event.quantity
-        if not reservation.held:
-            self.released.append((event.at_us, event.part))
-            if reservation.hold is not None and not reservation.hold.outcome:
-                self._leave_tick(reservation.hold)
-            if event.part in self.first_ends:
-                del self.first_ends[event.part]
-
-    def _add_units(self, slots: Slots, units: int) -> None:
-        if not slots:
-            self.reserved += units
-        for slot in slots:
-            reserved = self.slot_reserved.get(slot, 0) + units
-            self.slot_reserved[slot] = reserved
-            if slot in self.slot_capacity:
-                self.reserved += units
-                self.slot_remaining[slot] = max(0, self.slot_capacity[slot] - reserved)
-
-    def _set_slots(self, changed: dict[str, int | None]) -> None:
-        capacities = _on_sale(self.slot_capacity, changed)
-        reserved = {slot: units for slot, units in self.slot_reserved.items() if units}
-        self.slot_reserved = reserved
-        self.slot_capacity = capacities
-        self.slot_remaining = {slot: max(0, capacities[slot] - reserved.get(slot, 0)) for slot in capacities}
-        self.packed_capacities = pack_capacities(capacities)
-
-    def _enter_tick(self, part: str, expires_at: datetime) -> int:
-        """Add a hold to its tick, and return its place there."""
-        tick = _tick_of(expires_at)
-        if tick not in self.ending:
-            self.ending[tick] = []
-        parts = self.ending[tick]
-        parts.append(part)
-        return len(parts) - 1
-
-    def _leave_tick(self, hold: Hold) -> None:
-        """Give a hold's place to the last one of its tick. That is cheap to do, and to undo, in a list of any size."""
-        tick = _tick_of(hold.expires_at)
-        parts = self.ending[tick]
-        if hold.place < len(parts) - 1:
-            last = self.reservations[parts[-1]].hold
-            assert last is not None
-            last.place = hold.place
-            parts[hold.place] = parts[-1]
-        del parts[-1]
-        if not parts:
-            del self.ending[tick]
-
-    def _forget(self, before_us: int) -> None:
-        released, forgotten = self.released, self.forgotten
-        while forgotten < len(released) and released[forgotten][0] < before_us:
-            del self.reservations[released[forgotten][1]]
-            forgotten += 1
-        # Cutting the front off only when it is half of the list keeps this cheap however long the list is.
-        if forgotten * 2 > len(released):
-            del released[:forgotten]
-            forgotten = 0
-        self.forgotten = forgotten
-
-
-def _on_sale(capacities: dict[str, int], changed: dict[str, int | None]) -> dict[str, int]:
-    return {slot: capacity for slot, capacity in {**capacities, **changed}.items() if capacity is not None}
-
-
-def _tick_of(time: datetime) -> int:
-    return (time - _EPOCH) // _TICK
 
 
 # --------------------------------------------------------------------------------------------------------- decisions
@@ -632,7 +236,7 @@ def _change_slots(state: PoolState, wanted: PoolChange) -> dict[str, Any]:
     changed = {slot: new for slot, new in wanted.slots.items() if new != state.slot_capacity.get(slot)}
     if not changed:
         return {}
-    capacities = _on_sale(state.slot_capacity, changed)
+    capacities = slots_on_sale(state.slot_capacity, changed)
     if len(capacities) > SLOTS_MAX:
         raise InvalidChange(f"a pool has up to {SLOTS_MAX:,} slots, not {len(capacities):,}: set past ones to null")
     reserved = sum(state.slot_reserved.get(slot, 0) for slot in capacities)
@@ -731,7 +335,7 @@ def expire(state: PoolState, part: str, *, now_us: int, forget_before_us: int) -
     if known is None or known.expires_at is None:
         return None
     # The reminder for the former end of an extended hold may have been on its way.
-    if part in state.first_ends and _EPOCH + timedelta(microseconds=now_us) < known.expires_at:
+    if part in state.first_ends and EPOCH + timedelta(microseconds=now_us) < known.expires_at:
         return None
     expired = Expired(part, known.held, now_us, _next_to_forget(state, forget_before_us))
     if known.slots:
@@ -748,7 +352,7 @@ def overdue_with(state: PoolState, part: str, now: datetime) -> list[str]:
     if known is None or known.expires_at is None:
         # The reminder was cancelled on its way. The journal would refuse any event, and the pool would be reloaded.
         return []
-    passed = range(_tick_of(known.expires_at), _tick_of(now))
+    passed = range(tick_of(known.expires_at), tick_of(now))
     overdue: list[str] = []
     for tick in reversed(passed[:_TICKS_SEARCHED_MAX]):
         if tick in state.ending:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Final
 
+from msgspec import UNSET
+
 from actorkit import ActorSystem
 from actorkit.errors import InvalidCursor
 from examples.capacity_service.answers import ReservationAnswer, ReservationPage
@@ -21,6 +23,8 @@ __all__ = ["list_reservations"]
 _EVENTS_MAX: Final = 5_000
 """One page reads at most this many events, so it is short if most of them are of no interest."""
 _ASKED_AT_ONCE: Final = 250
+_ASKED_WITH_SLOTS: Final = 20
+"""So many reservations fit into one reply, even with the most slots and the longest ids."""
 
 
 async def list_reservations(
@@ -28,7 +32,9 @@ async def list_reservations(
 ) -> ReservationPage:
     """Return one page. Raises ``PoolNotFound`` and ``InvalidCursor``."""
     pool = system.get(Pool, pool_id)
-    newest = (await pool.describe()).version
+    described = await pool.describe()
+    newest = described.version
+    at_once = _ASKED_AT_ONCE if described.slots is UNSET else _ASKED_WITH_SLOTS
     after = 0 if cursor is None else _version_in(cursor, pool_id, newest)
     last = min(newest, after + _EVENTS_MAX)
     found: list[tuple[int, ReservationAnswer]] = []
@@ -39,7 +45,7 @@ async def list_reservations(
             after = stored.version
             if isinstance(stored.event, Reserved | Held):
                 grants.append((after, stored.event.part))
-            if len(grants) == _ASKED_AT_ONCE or after >= last:
+            if len(grants) == at_once or after >= last:
                 for version, state in await pool.reservations(grants):
                     answer = state.answer()
                     if status in (None, answer.status):

@@ -99,7 +99,7 @@ async def test_the_successor_outlasts_the_memory_of_releases_until_the_id_is_use
 
 def test_a_pool_remembers_a_bounded_number_of_successors() -> None:
     state = domain.PoolState(version=1, capacity=1)
-    with mock.patch.object(domain, "_MOVES_MAX", 2):
+    with mock.patch("examples.capacity_service.state._MOVES_MAX", 2):
         for part in "abc":
             state.granted(domain.Reserved(part, 1))
             state.freed(domain.Released(part, 1, at_us=1, moved_to=f"q~{part}"))

@@ -242,6 +242,9 @@ async def test_a_pool_works_at_all_its_limits(service):
     assert (await stay(service, "ann", *ids[-366:], key="k")).raw == longest.raw
     [found] = (await service.post("availability", {"slots": ids[-367:-1]}, token=longest.token)).body["pools"]
     assert [each["remaining"] for each in found["slots"].values()] == [10**9] + [10**9 - 1] * 365
+    for number in range(24):
+        await stay(service, f"guest-{number}", *ids[:366])
+    assert len((await service.get("/rpc/pools/h/reservations")).body["reservations"]) == 25
 
 
 @pytest.mark.slow

@@ -305,6 +305,21 @@ def test_what_others_would_not_see_as_it_is_cannot_be_published(value: Any) -> N
             Clock.since.shown(None, strictly=strictly)
 
 
+def test_a_published_dict_is_checked_and_shares_nothing_with_the_state() -> None:
+    class Hotel(PersistentActor[Door, Opened | Closed], name="hotel"):
+        @published
+        def free(self) -> dict[str, int]:
+            return value
+
+    value = {"mon": 1}
+    shown = Hotel.free.shown(None)
+    value["mon"] = 2
+    assert shown.value == Hotel.free.decode(shown.data) == {"mon": 1}
+    for value in ({"mon": True}, {"mon": "1"}, {1: 1}, {"mon": 1 << 70}, {"x" * 70_000: 1}):  # noqa: B007
+        with pytest.raises(TypeError, match="value of free"):
+            Hotel.free.shown(None)
+
+
 @pytest.mark.parametrize("name", ["state", "attach", "emit", "_pid"])
 def test_a_handler_that_would_hide_something_of_every_actor_is_refused(name: str) -> None:
     def handler(self: Any) -> None: ...
