@@ -160,7 +160,7 @@ class Published(Generic[A, R_co]):
         encoding = self._encoding
         try:
             data = encoding.encode(value)
-            if type(value) is dict and encoding.is_flat(value) and len(data) <= PUBLISHED_MAX_BYTES:
+            if value.__class__ is dict and encoding.is_flat(value) and len(data) <= PUBLISHED_MAX_BYTES:
                 return Shown(value.copy(), data)
             shown = encoding.decode(data)
             round_trips = not strictly and bool(shown == value)

@@ -286,7 +286,7 @@ def _no_room(state: PoolSeen, more: Mapping[str, int]) -> _Answer | None:
 
 
 def _new_grant(state: PoolSeen, pool_id: str, operation: Operation, part: str | None, *, is_hold: bool) -> _Answer:
-    quantity = operation.arguments[0]
+    quantity: int = operation.arguments[0]
     slots = _slots_in(operation) or _UNNAMED
     if not state.version:
         return _Answer(state, {}, "pool-not-found")
