@@ -17,6 +17,7 @@ from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running import handler_code
 from actorkit.projection.running.handler_code import HandlerCode, changed_handlers
 from actorkit.projection.tools.verifying import verify_table
+from actorkit.queries.projections import resolve_dead_letters
 from tests.analysis.conftest import load  # noqa: F401 - a fixture
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.projection.boxes import Box, Put, ask, is_soon
@@ -205,6 +206,19 @@ async def test_accept_gives_a_version_that_is_being_built_the_rows_that_readers_
             await tables.caught_up(new)
             assert await ask(tables, SOLD) == [(201,)]
     assert await run(system, url, new, VERSIONS) == [(1,), (2,)]
+
+
+@pytest.mark.usefixtures("quick_checks")
+async def test_a_dropped_event_that_still_fails_is_dropped_again(shop, product, system, url):
+    fails = ("event.units", "event.units // event.units")
+    for units in (0, 5):
+        await system.get(product, "p").sell([units])
+    old = shop(fails).Sales
+    async with Projections(system, url, [old]) as tables:
+        await tables.caught_up(old)
+        assert await resolve_dead_letters(tables.engine, None, "drop") == 1
+        await is_soon(tables, SOLD, [(2,)])
+    assert await run(system, url, shop(fails, RATE_100).Sales, SOLD) == [(200,)]
 
 
 @on_sqlite
