@@ -153,7 +153,8 @@ class KeptRows:
             last = sa.select(TAKEN_OVER.c.sequence).filter_by(**entity)
         # Saved rows lack a cursor if somebody has deleted it. They count as up to date.
         limits = [sa.func.coalesce(each.scalar_subquery(), sa.literal(sys.maxsize)) for each in (position, last)]
-        query = sa.select(*limits, table).where(table.c[columns.key.name] == deletion.stream.partition("/")[2])
+        query = sa.select(limits[0].label("actorkit_position"), limits[1].label("actorkit_last"), table)
+        query = query.where(table.c[columns.key.name] == deletion.stream.partition("/")[2])
         if columns.version is not None and columns.version.name not in added:
             query = query.where(table.c[columns.version.name] < deletion.sequence)
         found = (await db.execute(query)).all()
@@ -164,7 +165,7 @@ class KeptRows:
             raise _misfit(predecessor, "it has other keys")
         if added and removed:
             raise _misfit(predecessor, f"{', '.join(removed)} may have been renamed to {', '.join(added)}")
-        return _Kept(rows, *found[0][:2])
+        return _Kept(rows, found[0].actorkit_position, found[0].actorkit_last)
 
     async def _last_included(self, deletion: Recorded, kept: _Kept) -> int:
         last = deletion.sequence
