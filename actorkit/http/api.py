@@ -27,7 +27,6 @@ from actorkit.http.origins import Origins
 from actorkit.http.owners import add_owner_hint
 from actorkit.http.routes import Admitted, HandlerRoute, Route
 from actorkit.http.runs import run_routes
-from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams
 from actorkit.http.views import ViewRoute
@@ -39,6 +38,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
 from actorkit.readmodel.presence import Presence
+from actorkit.serialization.public_json import encode
 from actorkit.sharded.declaration import addressable_type_of, sharded_type_of
 from actorkit.workflow.declaration import Workflow
 from actorkit.write_tokens import writes

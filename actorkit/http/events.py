@@ -18,7 +18,6 @@ from actorkit.http.exchange import POLL_S
 from actorkit.http.failures import problem_of
 from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
-from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams, data_field, require_stream
 from actorkit.ids import PersistenceId
@@ -28,6 +27,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.problems import Problem
+from actorkit.serialization.public_json import encode
 from actorkit.sharding.event_envelope import EventEnvelope
 
 LAST_ID_HEADER: Final = "Last-Event-ID"

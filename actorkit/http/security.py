@@ -9,8 +9,9 @@ from typing import Any, Final, cast
 import msgspec
 
 from actorkit.errors import ConfigurationError
-from actorkit.http.schemas import Schema, encode
+from actorkit.http.schemas import Schema
 from actorkit.logs import get_logger
+from actorkit.serialization.public_json import encode
 
 _log = get_logger("actorkit.http")
 

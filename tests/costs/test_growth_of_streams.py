@@ -35,7 +35,8 @@ async def calls_per_stream(system, count):
         await until(lambda: len(events) == 2 * count)
         hung_up.set()
         await asyncio.gather(*streams)
-    assert calls["actorkit.http.schemas.encode"] == 2 + count  # two pages, and the empty answer of each stream
+    # Two pages, and the empty answer of each stream.
+    assert calls["actorkit.serialization.public_json.encode"] == 2 + count
     assert not api._streams._by_user
     await until(lambda: not api._routes["cart", "rows"]._events)
     return sum(calls.values()) / count

@@ -14,8 +14,9 @@ from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, Positive
 from actorkit.errors import DeclarationError
 from actorkit.http import ApiSettings
 from actorkit.http.inputs import Arguments, Parameter, read_query
-from actorkit.http.schemas import Schemas, encode
+from actorkit.http.schemas import Schemas
 from actorkit.problems import Problem
+from actorkit.serialization.public_json import encode
 from actorkit.serialization.signatures import Signature
 
 pytestmark = pytest.mark.thorough

@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, PersistentActor, Rejected, by, by_each, by_range, command, published, query
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
-from actorkit.http.schemas import encode
+from actorkit.serialization.public_json import encode
 from tests.http.servers import ids, problem
 from tests.http.shop import Cart, Items, Put
 
