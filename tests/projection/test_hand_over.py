@@ -1,7 +1,6 @@
 """A sink hands over like an entity: a stop or a move repeats no event and reorders none."""
 
 import asyncio
-import re
 from collections import defaultdict
 from contextlib import AsyncExitStack
 from random import Random
@@ -294,22 +293,22 @@ async def test_a_rolling_restart_under_load_delivers_each_event_once_and_in_orde
     assert mails.sent == expected
 
 
-async def test_a_topic_with_a_busy_entity_gets_each_event_once_through_a_restart(system, database):
+async def test_a_topic_with_a_busy_entity_gets_each_event_once_through_a_restart(system, database, monkeypatch):
     class Puts(KafkaSink, topic="puts", name="handed_over_puts", events=[Put]): ...
 
+    monkeypatch.setattr(sink, "_IN_BATCH_MAX", 4)
     await put(system, "busy", range(400))
     await put(system, "quiet", [0])
     async with Broker("puts").running() as broker:
-        puts = Puts(broker.address, linger_ms=2)
+        broker.latency_s = 0.005
+        puts = Puts(broker.address)
         async with Projections(system, database, [puts]):
             await until(lambda: broker.count)
         assert broker.count < 401
         async with Projections(system, database, [puts]) as sinks:
             await sinks.caught_up(puts, deadline_s=PATIENCE_S)
         assert broker.count == 401
-        assert re.findall(rb'"number":(\d+)', b"".join(batch for _, batch in broker.batches))[2:] == [
-            b"%d" % number for number in range(1, 400)
-        ]
+        assert broker.numbers() == {"busy": list(range(400)), "quiet": [0]}
 
 
 async def test_a_new_sink_names_the_one_that_it_may_have_replaced(system, database):

@@ -1,11 +1,15 @@
-"""Calls a sink's handlers: several entities at once, and each entity's events in order. Uses no database."""
+"""Calls a sink's output: several channels at once, and each channel's events in order. Uses no database.
+
+A channel is an entity, or a group of entities that the output keeps in order, such as a Kafka partition.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
+from operator import itemgetter
 from typing import Final
 
 from actorkit._util.slices import TimeSlice
@@ -21,32 +25,37 @@ _SHORT_ROUND_S: Final = 0.25
 class Calls:
     """Delivers in rounds. A call that outlasts its round goes on beside the next ones.
 
-    The earliest event that can begin is always next. So at most ``at_once`` entities fall behind others of their shard.
+    The earliest event that can begin is always next. So at most ``at_once`` channels fall behind others of their shard.
     """
 
-    def __init__(self, deliver: Callable[[Recorded], Awaitable[bool]], at_once: int, tasks: Tasks) -> None:
-        """``deliver`` returns False if the entity's later events must wait."""
+    def __init__(
+        self, deliver: Callable[[Sequence[Recorded]], Awaitable[bool]], at_once: int, in_call_max: int, tasks: Tasks
+    ) -> None:
+        """``deliver`` gets up to ``in_call_max`` events of a channel, and returns False if the later ones must wait."""
         self._deliver = deliver
         self._at_once = at_once
+        self._in_call_max = in_call_max
         self._tasks = tasks
         self._workers: list[asyncio.Task[None]] = []
         self._queues: dict[str, deque[tuple[int, Recorded]]] = defaultdict(deque)
-        """The events of this round by entity, each with its rank in its shard."""
+        """The events of this round by channel, each with its rank in its shard."""
         self._ready: list[tuple[int, str]] = []
-        """A heap of the entities that have a queue and no call."""
-        self._running: dict[str, tuple[int, asyncio.Task[None] | None]] = {}
+        """A heap of the channels that have a queue and no call."""
+        self._running: dict[str, tuple[set[int], asyncio.Task[None] | None]] = {}
+        """The shards and the task of each channel's call."""
 
     def running_in(self, shard: int) -> list[asyncio.Task[None]]:
-        return [task for number, task in self._running.values() if number == shard and task is not None]
+        return [task for shards, task in self._running.values() if shard in shards and task is not None]
 
-    async def round(self, by_shard: Iterable[Sequence[Recorded]]) -> bool:
-        """Delivers some of these events. Returns True if the time ran out."""
-        for records in by_shard:
-            for rank, record in enumerate(records):
-                self._queues[record.stream].append((rank, record))
-        for stream in self._queues:
-            if stream not in self._running:
-                self._offer(stream)
+    async def round(self, by_shard: Iterable[Sequence[Recorded]], channels: Mapping[str, str]) -> bool:
+        """Delivers some of these events. ``channels`` is by entity. Returns True if the time ran out."""
+        ranked = [each for records in by_shard for each in enumerate(records)]
+        ranked.sort(key=itemgetter(0))
+        for rank, record in ranked:
+            self._queues[channels[record.stream]].append((rank, record))
+        for channel in self._queues:
+            if channel not in self._running:
+                self._offer(channel)
         self._workers = [each for each in self._workers if not each.done()]
         time_slice = TimeSlice()
         for _ in range(min(self._at_once - len(self._workers), len(self._ready))):
@@ -62,21 +71,22 @@ class Calls:
             self._ready.clear()
         return bool(busy)
 
-    def _offer(self, stream: str) -> None:
-        queue = self._queues.get(stream)
+    def _offer(self, channel: str) -> None:
+        queue = self._queues.get(channel)
         if queue:
-            heappush(self._ready, (queue[0][0], stream))
+            heappush(self._ready, (queue[0][0], channel))
 
     async def _work(self, time_slice: TimeSlice) -> None:
         task = asyncio.current_task()
         while self._ready:
-            _, stream = heappop(self._ready)
-            _, record = self._queues[stream].popleft()
-            self._running[stream] = record.shard, task
+            _, channel = heappop(self._ready)
+            queue = self._queues[channel]
+            records = [queue.popleft()[1] for _ in range(min(len(queue), self._in_call_max))]
+            self._running[channel] = {record.shard for record in records}, task
             try:
-                goes_on = await self._deliver(record)
+                goes_on = await self._deliver(records)
             finally:
-                del self._running[stream]
+                del self._running[channel]
             if goes_on:
-                self._offer(stream)
+                self._offer(channel)
             await time_slice.next_item()

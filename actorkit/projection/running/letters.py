@@ -197,10 +197,16 @@ class DeadLetters:
             "state": "retry" if isinstance(error, _Behind) else "parked",
         }
 
-    async def retry(self, store: Store, is_mine: Callable[[int], bool], take: _Take) -> None:
-        """Gives the events of the due letters to ``take``, in the shards for which ``is_mine`` holds."""
+    async def retry(
+        self, store: Store, is_mine: Callable[[int], bool], take: _Take, without: Collection[str] = ()
+    ) -> None:
+        """Gives the events of the due letters to ``take``, in the shards for which ``is_mine`` holds.
+
+        The entities in ``without`` are left for later.
+        """
         async with self._progress.engine.connect() as db:
             due = [letter for letter in await self.read(db) if is_mine(letter.shard) and self.is_due(letter)]
+        due = [letter for letter in due if letter.stream not in without]
         if due and (count := partition_count(store)) > 1:
             # A retry reads the journal inside its transaction, for which other batches may have to wait.
             with partial_reads() as missing:

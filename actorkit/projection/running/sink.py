@@ -8,6 +8,9 @@ A cursor passes only what is delivered, and entities overtake each other. Here `
 The records between the two stay in memory, so the other entities go on. Before the shard moves or the process stops,
 nothing beyond the frontier begins, and the cursor is brought up to it. If `a` is too slow for that, its events are
 stored as a letter that is due at once, which the next owner delivers before any later event of `a`.
+
+An entity whose channel is down, such as a Kafka partition without a leader, gets such a letter without a hand-over.
+So the cursor passes it, and the other entities neither wait nor stay in memory.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import takewhile
+from itertools import chain
 from typing import Final
 
 import structlog
@@ -30,7 +33,7 @@ from actorkit.projection.events import FailedEvent
 from actorkit.projection.logs.cursors import BrokenLog, Cursor
 from actorkit.projection.logs.event_sources import EventSource
 from actorkit.projection.logs.reading import Page
-from actorkit.projection.outputs import Output, by_stream
+from actorkit.projection.outputs import ChannelDown, ChannelOutput, Output
 from actorkit.projection.running.calls import ROUND_S, Calls
 from actorkit.projection.running.deletions import forget_deleted
 from actorkit.projection.running.feed import Feed
@@ -42,8 +45,12 @@ _log = structlog.get_logger("actorkit.projection")
 
 _FORGOTTEN_S: Final = 2.0
 """A shard resumes if the region has not asked about it for this long. It stays, or something else delays its move."""
-_IN_BATCH_MAX: Final = 16
-"""An output that takes batches sends an entity's events one by one, so this number decides how long a batch takes."""
+_IN_BATCH_MAX: Final = 500
+"""The number of events that a channel gets at a time."""
+_CHANNELS_AT_ONCE: Final = 10_000
+"""More than a topic has, so that channels which hang leave room for the others."""
+_POSTPONED_MAX: Final = 10_000
+"""With this many letters, a channel that is down stops the whole sink. Each round reads all letters."""
 _STORING_S: Final = 2.0
 """The time to store the progress after ``stop_timeout_s``."""
 
@@ -55,15 +62,23 @@ class _Unstored:
     page: Page
     frontier: int = 0
     """The last position whose delivery has begun."""
+    last_result: int = 0
+    """The last position whose event was delivered or has failed."""
     delivered: set[int] = field(default_factory=set[int])
     """The positions of the records that were delivered, or skipped for good."""
     failures: dict[str, FailedEvent] = field(default_factory=dict[str, FailedEvent])
 
-    def note(self, record: Recorded, failures: Mapping[str, FailedEvent]) -> None:
-        if record.stream in failures:
-            self.failures[record.stream] = failures[record.stream]
-        else:
+    def note(self, record: Recorded, failure: FailedEvent | None) -> None:
+        """Takes the result of a call. ``failure`` is where the call has stopped the record's entity."""
+        if record.position <= self.page.after.position:
+            return  # It was postponed during the call.
+        if failure is None or record.position < failure.record.position:
             self.delivered.add(record.position)
+        elif isinstance(failure.error, ChannelDown):
+            return
+        else:
+            self.failures.setdefault(record.stream, failure)
+        self.last_result = max(self.last_result, record.position)
 
     def undelivered(self) -> list[Recorded]:
         return [each for each in self.page.records if each.position not in self.delivered]
@@ -84,7 +99,10 @@ class SinkProjector(Projector):
 
     def __init__(self, source: EventSource, progress: Progress, output: Output, settings: ProjectionSettings) -> None:
         super().__init__(source, progress, output, settings)
-        self._calls = Calls(self._deliver, settings.tell_at_once, self._tasks)
+        if isinstance(output, ChannelOutput):
+            self._calls = Calls(self._deliver, _CHANNELS_AT_ONCE, _IN_BATCH_MAX, self._tasks)
+        else:
+            self._calls = Calls(self._deliver, settings.tell_at_once, 1, self._tasks)
         self._unstored: dict[int, _Unstored] = {}
         self._halts: dict[int, _Halt] = {}
         self._is_closing = False
@@ -177,13 +195,39 @@ class SinkProjector(Projector):
         for page in pages:
             self._add(page)
         batches = {shard: self._letters.sort(each.undelivered(), waiting) for shard, each in self._unstored.items()}
-        left = [self._unstored[shard].left(batch.wanted) for shard, batch in batches.items()]
-        if self._output.takes_batches:
-            is_cut_short = await self._deliver_batches([record for records in left for record in records])
-        else:
-            is_cut_short = await self._calls.round(left)
+        try:
+            channels = await self._channels(self._left(batches), len(waiting))
+        except ChannelDown:
+            # An outage must not keep the shards from moving.
+            await self._store_progress(batches)
+            raise
+        for record in chain.from_iterable(self._left(batches)):
+            if record.stream not in channels:
+                self._unstored[record.shard].failures.setdefault(record.stream, postponed(record))
+        is_cut_short = await self._calls.round(self._left(batches), channels)
         await self._store_progress(batches)
         return is_cut_short or self._reader.has_more
+
+    def _left(self, batches: Mapping[int, Sorted]) -> list[list[Recorded]]:
+        return [self._unstored[shard].left(batch.wanted) for shard, batch in batches.items()]
+
+    async def _channels(self, by_shard: Sequence[Sequence[Recorded]], letters: int) -> Mapping[str, str]:
+        """Returns the channel of each entity that can go on. Raises ``ChannelDown`` if the whole sink must wait."""
+        streams = {record.stream for record in chain.from_iterable(by_shard)}
+        if not streams or not isinstance(self._output, ChannelOutput):
+            return {stream: stream for stream in streams}
+        channels = await self._output.channels(streams)
+        if len(channels) < len(streams) and letters >= _POSTPONED_MAX:
+            raise ChannelDown(self._output.waits_for)
+        return channels
+
+    def _waits_for(self) -> str:
+        if not isinstance(self._output, ChannelOutput) or not self._output.waits_for:
+            return super()._waits_for()
+        why = self._output.waits_for
+        if why != self.health.waits_for:
+            _log.warning("projection.waits", projection=self._output.name, why=why)
+        return why
 
     def _add(self, page: Page) -> None:
         unstored = self._unstored.get(page.shard)
@@ -198,39 +242,24 @@ class SinkProjector(Projector):
             if not self._output.sources.wants(record) and not self._letters.is_foreign(record):
                 unstored.delivered.add(record.position)
 
-    async def _deliver_batches(self, records: Sequence[Recorded]) -> bool:
-        """Delivers for one round, with a few events of each entity at a time. Returns True if events are left."""
-        until_s = self._now_s() + ROUND_S
-        queues = list(by_stream(records).values())
-        while queues and self._now_s() < until_s:
-            batch = [record for queue in queues for record in takewhile(self._begin, queue[:_IN_BATCH_MAX])]
-            try:
-                failures = await self._traced.take(None, batch)
-            except BaseException:
-                # An outage must not keep the shards from moving.
-                self._unstored.clear()
-                raise
-            for record in batch:
-                self._unstored[record.shard].note(record, failures)
-            queues = [queue for queue in queues if len(queue) > _IN_BATCH_MAX]
-            queues = [queue[_IN_BATCH_MAX:] for queue in queues if self._is_delivered(queue[_IN_BATCH_MAX - 1])]
-        return bool(queues)
-
-    def _is_delivered(self, record: Recorded) -> bool:
-        return record.position in self._unstored[record.shard].delivered
-
-    async def _deliver(self, record: Recorded) -> bool:
-        """Returns False if the entity's later events must wait."""
-        unstored = self._unstored.get(record.shard)
-        if unstored is None:
-            return False
-        if record.position in unstored.delivered:
-            return True
-        if not self._begin(record):
-            return False
-        failures = await self._traced.take(None, [record])
-        unstored.note(record, failures)
-        return not failures
+    async def _deliver(self, records: Sequence[Recorded]) -> bool:
+        """Delivers the next events of a channel. Returns False if its later events must wait for another round."""
+        begun: list[tuple[Recorded, _Unstored]] = []
+        goes_on = True
+        for record in records:
+            unstored = self._unstored.get(record.shard)
+            if unstored is not None and not unstored.left([record]):
+                continue
+            if unstored is not None and self._begin(record):
+                begun.append((record, unstored))
+            else:
+                goes_on = False
+        if not begun:
+            return goes_on
+        failures = await self._traced.take(None, [record for record, _ in begun])
+        for record, unstored in begun:
+            unstored.note(record, failures.get(record.stream))
+        return goes_on and not any(isinstance(each.error, ChannelDown) for each in failures.values())
 
     def _begin(self, record: Recorded) -> bool:
         """Moves the frontier if the event may begin. A halted shard gets one round to bring its cursor up to there."""
@@ -290,6 +319,8 @@ class SinkProjector(Projector):
                 task.cancel()
         elif running or self._may_deliver(shard):
             return _until(unstored.page, left[0].position - 1), stopped
+        # An entity that nothing has overtaken needs no letter.
+        unstored.page = _until(unstored.page, max(unstored.last_result, left[0].position - 1))
         return unstored.page, {record.stream: postponed(record) for record in reversed(left)} | stopped
 
     # -------------------------------------------------------------------------------------------------------- letters
@@ -298,14 +329,26 @@ class SinkProjector(Projector):
         self._has_more_letters = True
         while self._has_more_letters:
             self._has_more_letters = False
-            await self._letters.retry(self._source.store, self._may_deliver, self._deliver_behind_letter)
+            without = await self._letters_of_channels_down()
+            await self._letters.retry(self._source.store, self._may_deliver, self._deliver_behind_letter, without)
+
+    async def _letters_of_channels_down(self) -> set[str]:
+        """Returns the entities whose letters it is useless to retry now."""
+        if not isinstance(self._output, ChannelOutput):
+            return set()
+        letters = [*self.health.postponed, *self.health.letters]
+        streams = {each.stream for each in letters if each.state != "drop" and self._may_deliver(each.shard)}
+        if streams:
+            with suppress(ChannelDown):  # ``_waits_for`` reports it.
+                streams.difference_update(await self._output.channels(streams))
+        return streams
 
     async def _deliver_behind_letter(self, db: object, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         """Delivers the events of one entity for one round."""
         until_s = self._now_s() + ROUND_S
         time_slice = TimeSlice()
         size = 1
-        if self._output.takes_batches:
+        if isinstance(self._output, ChannelOutput):
             size = _IN_BATCH_MAX
         for first in range(0, len(records), size):
             record = records[first]
@@ -314,7 +357,10 @@ class SinkProjector(Projector):
                 self._has_more_letters = True
                 return {record.stream: postponed(record)}
             failures = await self._take_within_grace(records[first : first + size])
-            if failures:
+            failure = failures.get(record.stream)
+            if failure is not None and isinstance(failure.error, ChannelDown):
+                return {record.stream: postponed(failure.record)}
+            if failure is not None:
                 return failures
         return {}
 

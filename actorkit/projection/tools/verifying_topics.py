@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from hashlib import sha256
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import aiokafka
 from aiokafka.errors import KafkaError
@@ -14,7 +15,7 @@ from aiokafka.errors import KafkaError
 from actorkit.journal.protocols import Store
 from actorkit.journal.removal import gaps_in
 from actorkit.projection.events import cause_of
-from actorkit.projection.kafka import KafkaSink, Topic, described, options_for
+from actorkit.projection.kafka import KafkaSink, Topic, diagnosed, options_for
 
 _PAGE: Final = 1_000
 _FAULTS_MAX: Final = 100
@@ -42,7 +43,7 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
         try:
             await _read_topic(sink, topic.source, index)
         except KafkaError as error:
-            raise ConnectionError(f"The topic {sink.topic} cannot be read: {described(error)}") from error
+            raise ConnectionError(f"The topic {sink.topic} cannot be read: {await diagnosed(error, sink)}") from error
         index.execute("CREATE INDEX by_id ON seen (id)")
         for shard, head in heads.items():
             last: dict[str, int] = {}
@@ -63,7 +64,7 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
                         continue
                     events += 1
                     at = dict(message.headers)["ce_time"]
-                    wanted = last.get(record.stream, 0), id.encode(), sha256(message.value).digest(), at
+                    wanted = last.get(record.stream, 0), id.encode(), _digest(message.value), at
                     time_ms, number = index.execute(_FIND, wanted).fetchone()
                     index.execute("DELETE FROM seen WHERE id = ? AND at = ?", (id.encode(), at))
                     if number is None:
@@ -75,6 +76,27 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
         for published, at in index.execute("SELECT DISTINCT id, at FROM seen WHERE id IS NOT NULL"):
             lost += not await _is_stored(store, published.decode(errors="replace"), at)
     return TopicReport(events, delay_s, faults, lost)
+
+
+def _id_of(headers: Mapping[str, bytes]) -> bytes:
+    """Returns a message's ``type/id/version``."""
+    return headers.get("ce_subject", b"") + b"/" + headers.get("ce_sequence", b"").lstrip(b"0")
+
+
+def _digest(value: bytes) -> bytes:
+    """Hashes JSON without the order of its items, because each process writes a set in another order."""
+    with suppress(ValueError):
+        value = _unordered(json.loads(value)).encode()
+    return sha256(value).digest()
+
+
+def _unordered(value: object) -> str:
+    if isinstance(value, list):
+        return f"[{','.join(sorted(map(_unordered, cast('list[object]', value))))}]"
+    if isinstance(value, dict):
+        members = [f"{key!a}:{_unordered(each)}" for key, each in cast("dict[str, object]", value).items()]
+        return f"{{{','.join(sorted(members))}}}"
+    return ascii(value)
 
 
 async def _is_stored(store: Store, id: str, at: bytes) -> bool:
@@ -99,7 +121,7 @@ async def _read_topic(sink: KafkaSink, source: bytes, index: sqlite3.Connection)
                 if not batch and await consumer.position(partition) < end:
                     raise ConnectionError(f"The topic {sink.topic} cannot be read: the broker does not answer")
                 rows = [
-                    (headers.get("ce_id"), sha256(each.value or b"").digest(), each.timestamp, headers.get("ce_time"))
+                    (_id_of(headers), _digest(each.value or b""), each.timestamp, headers.get("ce_time"))
                     for each in batch
                     if (headers := dict(each.headers)).get("ce_source") == source
                 ]
