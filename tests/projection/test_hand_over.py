@@ -165,6 +165,15 @@ async def test_a_leaving_node_gives_its_sinks_their_time_beside_the_warm_up(jour
             assert not owner.region.served_shards
 
 
+async def test_a_cancelled_call_is_logged_even_if_nobody_asks_about_its_shard_meanwhile(system, database):
+    mails = Mails(taking(PATIENCE_S))
+    await put(system, "slow", [0])
+    with capture_logs() as logs:
+        async with Projections(system, database, [mails], settings=ProjectionSettings(stop_timeout_s=0.01, poll_s=1)):
+            await until(lambda: mails.sent)
+    assert [each["event"] for each in logs].count("projection.grace_over") == 1
+
+
 async def test_a_call_that_fails_during_the_stop_is_not_skipped(system, database, monkeypatch):
     """https://github.com/JasperFx/marten/issues/1845"""
     stopping = asyncio.Event()

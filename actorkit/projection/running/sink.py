@@ -137,14 +137,20 @@ class SinkProjector(Projector):
         if not self._is_busy(shard):
             return False
         overdue_s = now_s - halt.began_s - self._settings.stop_timeout_s
-        if overdue_s > 0 and not halt.is_overdue:
-            halt.is_overdue = True
-            why = "deliveries were not finished and stored in time, and may be repeated. Raise stop_timeout_s"
-            _log.warning("projection.grace_over", projection=self._output.name, shard=shard, why=why)
-            for limit, number in self._letter_calls.items():
-                if number == shard:
-                    limit.reschedule(now_s)
+        if overdue_s > 0:
+            self._end_grace(shard)
         return overdue_s < _STORING_S
+
+    def _end_grace(self, shard: int) -> None:
+        halt = self._halts[shard]
+        if halt.is_overdue:
+            return
+        halt.is_overdue = True
+        why = "deliveries were not finished and stored in time, and may be repeated. Raise stop_timeout_s"
+        _log.warning("projection.grace_over", projection=self._output.name, shard=shard, why=why)
+        for limit, number in self._letter_calls.items():
+            if number == shard:
+                limit.reschedule(self._now_s())
 
     def _is_busy(self, shard: int) -> bool:
         return shard in self._unstored or any(letter.shard == shard for letter in self._letters.retrying)
@@ -315,6 +321,7 @@ class SinkProjector(Projector):
         unstored.page = _until(unstored.page, max(unstored.frontier, left[0].position - 1))
         running = self._calls.running_in(shard)
         if running and self._halted_s(shard) > self._settings.stop_timeout_s:
+            self._end_grace(shard)
             for task in running:
                 task.cancel()
         elif running or self._may_deliver(shard):
