@@ -16,11 +16,8 @@ from actorkit import (
     PersistentActor,
     Run,
     State,
-    StateActor,
     applies,
     command,
-    field,
-    query,
     step,
     workflow,
 )
@@ -58,20 +55,6 @@ class Importer(PersistentActor[Total, Added], name="budgeted-importer"):
     def take(self, lines: list[Line]) -> int:
         self.emit(Added(len(lines)))
         return self.state.units
-
-
-class Articles(State):
-    lines: dict[str, Line] = field(default_factory=dict)
-
-
-class Catalogue(StateActor[Articles], name="budgeted-catalogue"):
-    @command
-    def fill(self) -> None:
-        self.state.lines = {line.article: line for line in LINES}
-
-    @query
-    def units(self, article: str) -> int:
-        return self.state.lines[article].units
 
 
 class Tally(PersistentActor[Total, Added], name="budgeted-tally"):
@@ -121,6 +104,8 @@ async def keyed_records(system: ActorSystem, number: int) -> None:
 
 
 async def state_query(system: ActorSystem, number: int) -> None:
+    from tests.costs.catalogue import Catalogue
+
     catalogue = system.get(Catalogue, "one")
     if number == 0:
         await catalogue.fill()
@@ -176,11 +161,12 @@ SCENARIOS = {
     "keyed command": Scenario(keyed_command),
     "100 keyed commands at once, after 10,000 keys": Scenario(keyed_commands_at_once, warm_ups=100, counted=10),
     "keyed command with 200 records": Scenario(keyed_records, warm_ups=2, counted=5, entities=(Importer,)),
-    "query of a StateActor with 200 records": Scenario(state_query, entities=(Catalogue,)),
     "reservation of the capacity service, with its view": Scenario(reservation, entities=(Pool,)),
     "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows, warm_ups=1, counted=10),
     "command that sends a message, with its delivery": Scenario(message),
     "keyed transaction of two entities": Scenario(transaction),
     "run of three commands": Scenario(run_of_commands),
     "run of three @step functions": Scenario(run_of_steps),
+    # Keep this last, or the others would count the sweeps for its class.
+    "query of a StateActor with 200 records": Scenario(state_query),
 }
