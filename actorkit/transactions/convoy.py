@@ -31,6 +31,8 @@ MEMBER_MAX_BYTES: Final = 64_000
 """A member whose arguments, events, messages and replies are larger runs alone."""
 TRIP_MAX_BYTES: Final = 512_000
 """The same for all members together. With their keys and traces, they must fit into one message."""
+CONDITIONS_FROM_PROTOCOL: Final = 8
+"""The first version of the wire protocol in which a member may have checks or a fence."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -49,6 +51,18 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of its first entities that have kept it."""
     left: Literal["deferred", "alone"] | None = None
     """Its fate, if an entity has not run it, or has discarded its results."""
+    expected: dict[int, bytes] = {}
+    """The checks of ``transact``, as in ``CheckedHop``."""
+    checked: tuple[str, ...] = ()
+    """The entities at which it has only checks. It has no share there."""
+    fence: tuple[int, int] | None = None
+    """The fence of a workflow's step, which held when the convoy departed."""
+    first_tenure: int = 0
+    """With a fence, the tenure of its first entity's shard at that time. A later owner may have missed newer fences."""
+
+    @property
+    def is_conditional(self) -> bool:
+        return bool(self.expected) or self.fence is not None
 
 
 class ConvoyHop(Hop, frozen=True, array_like=True, gc=False):
@@ -64,6 +78,11 @@ class ConvoyHop(Hop, frozen=True, array_like=True, gc=False):
     state_actors: tuple[str, ...] = ()
     """The held entities that are a ``StateActor``."""
 
+    @property
+    def only_checks(self) -> bool:
+        stream = self.stops[0].stream
+        return all(stream in self.members[number].checked for number in self.numbers[0])
+
 
 def in_doubt(stream: str, why: str) -> Verdict:
     """Return the verdict for a trip that may have committed. A held entity passes it on under a new epoch."""
@@ -71,7 +90,7 @@ def in_doubt(stream: str, why: str) -> Verdict:
 
 
 def may_have_committed(verdict: Verdict) -> bool:
-    return isinstance(verdict.error, OutcomeUnknown) or any(fate.what == "stored" for fate in verdict.fates)
+    return isinstance(verdict.error, OutcomeUnknown) or verdict.has_stored_member
 
 
 def fates_of(members: Sequence[Member], state_actors: Collection[str], record_max_bytes: int) -> tuple[Fate, ...]:
@@ -84,7 +103,7 @@ def fates_of(members: Sequence[Member], state_actors: Collection[str], record_ma
         fate = _fate_of(member, undone, order, record_max_bytes)
         fates.append(fate)
         if fate.record is not None and fate.rejected is None:
-            order.add(fate.record)
+            order.add(fate.record, member.checked)
         else:
             undone.update([share.stream for share in member.hop.shares[: member.kept] if share.events])
     return tuple(fates)
@@ -94,13 +113,13 @@ def _fate_of(member: Member, undone: set[str], order: _Order, record_max_bytes: 
     hop = member.hop
     if member.left is not None:
         return Fate(member.left)
-    if undone and not undone.isdisjoint([share.stream for share in hop.shares]):
+    if undone and not undone.isdisjoint([*member.checked, *(share.stream for share in hop.shares)]):
         return Fate("again", hop.rejected)
     if hop.rejected is None and member.expects_rejection:
         return Fate("again")
     follows: tuple[Predecessor, ...] = ()
     if hop.rejected is None:
-        follows = order.predecessors(hop.shares)
+        follows = order.predecessors(hop.shares, member.checked)
     record = replace(record_of(member.id, hop, Layout.LISTING), follows=follows)
     if hop.rejected is not None and not hop.is_remembered:
         return Fate("unstored", hop.rejected, record)
@@ -122,8 +141,10 @@ class _Order:
         self._readers: dict[str, list[Predecessor]] = {}
         """The same for the members since then, which have events only elsewhere."""
 
-    def predecessors(self, shares: Sequence[Share]) -> tuple[Predecessor, ...]:
+    def predecessors(self, shares: Sequence[Share], checked: Sequence[str]) -> tuple[Predecessor, ...]:
         found: list[Predecessor] = []
+        for stream in checked:
+            found += self._writers.get(stream, ())
         for share in shares:
             if share.events and share.stream in self._readers:
                 found += self._readers[share.stream]
@@ -131,7 +152,7 @@ class _Order:
                 found += self._writers.get(share.stream, ())
         return tuple(dict.fromkeys(found))
 
-    def add(self, record: TransactionRecord) -> None:
+    def add(self, record: TransactionRecord, checked: Sequence[str]) -> None:
         written = [share for share in record.shares if share.events]
         lasting = [share for share in written if share.stream not in self._state_actors]
         if lasting:
@@ -141,6 +162,8 @@ class _Order:
             stand_ins.append(Predecessor(record.id, written[0]))
         else:
             return
+        for stream in checked:
+            self._readers.setdefault(stream, []).extend(stand_ins)
         for share in record.shares:
             if share.events:
                 self._writers[share.stream] = stand_ins
@@ -149,12 +172,23 @@ class _Order:
                 self._readers.setdefault(share.stream, []).extend(stand_ins)
 
 
-_decode_hop: Final = msgspec.msgpack.Decoder(ConvoyHop).decode
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_hop: Final = msgspec.msgpack.Decoder(ConvoyHop | dict[str, ConvoyHop]).decode
 
 
 class _ConvoySignature(HopSignature):
+    def encode(self, bound: tuple[Any, ...]) -> bytes:
+        convoy: ConvoyHop = bound[0]
+        if any(member.is_conditional for member in convoy.members):
+            # Release 0.9.0 cannot decode a map. So it refuses the convoy, whose checks and fences it would ignore.
+            return _encode({"conditional": convoy})
+        return _encode(convoy)
+
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
-        return (_decode_hop(arguments),)
+        sent = _decode_hop(arguments)
+        if isinstance(sent, dict):
+            return (sent["conditional"],)
+        return (sent,)
 
 
 CONVOY_SIGNATURE: Final = _ConvoySignature()

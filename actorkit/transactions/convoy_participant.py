@@ -2,13 +2,15 @@
 
 It differs from the part in a lone transaction in one rule. A lone hop may run again, because the later entities know
 it by its key. Nothing stores the id of a convoy, so a hop that may have run reports a doubt instead.
+
+A member stores nothing at an entity where it has only checks. If that is true of all members, the entity is shared.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
@@ -34,6 +36,7 @@ from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import Fate, Hop, Verdict
 from actorkit.transactions.participant import Participant, outdated, record_max_bytes
 from actorkit.transactions.promises import completed, convoy_body
+from actorkit.transactions.reader import Reader
 from actorkit.transactions.records import TransactionRecord, record_for
 from actorkit.transactions.work import Work
 
@@ -41,7 +44,7 @@ from actorkit.transactions.work import Work
 class ConvoyParticipant(Participant):
     """Handles one hop of a convoy at its entity."""
 
-    __slots__ = ("_calls", "_convoy", "_epoch", "_kept", "_repeated", "_works", "waits_for_keys")
+    __slots__ = ("_calls", "_convoy", "_epoch", "_kept", "_left", "_works", "waits_for_keys")
 
     # The entities of one node answer each other at once, and a trip may have too many for a margin at each.
     _margin_s = 0.0
@@ -53,8 +56,8 @@ class ConvoyParticipant(Participant):
         self._epoch = 0
         self._calls: dict[int, Call[Any]] = {}
         """The hop of each member that is to run here, by the member's index."""
-        self._repeated: set[int] = set()
-        """The members whose keys the entity does not take as new."""
+        self._left: dict[int, Literal["deferred", "alone"]] = {}
+        """The fates of the members that may not run here, because of their keys or their fences."""
         self._works: dict[int, Work] = {}
         self._kept: list[int] = []
         """The members whose events are in the state, oldest first."""
@@ -76,18 +79,32 @@ class ConvoyParticipant(Participant):
                 own.progress = "queued"
                 own.command_id = member.id
                 own.attempt = member.attempt
+                own.fence = member.fence
                 self._calls[number] = own
         are_new = (entity.deduplicator or entity.new_deduplicator()).check_members(call, list(self._calls.values()))
         if are_new is None:
             self.waits_for_keys = True
             return
-        self._repeated = {number for number, is_new in zip(self._calls, are_new, strict=True) if not is_new}
+        for number, is_new in zip(self._calls, are_new, strict=True):
+            if convoy.members[number].fence is not None and not self._admits(number):
+                # Its node checks the fence again before the next trip.
+                self._left[number] = "deferred"
+            elif not is_new:
+                self._left[number] = "alone"
         level = self._holds.visit(entity, call, len(convoy.numbers[0]))
         if level != max(convoy.stops[0].level, 0):
             self._levels[entity.stream] = level
         self._run_when_ready()
 
     # --------------------------------------------------------------------------------------------------- the way there
+
+    def _admits(self, number: int) -> bool:
+        """Return whether a member's fence is certainly not older than one that has reached this entity."""
+        entity = self._entity
+        member = self._convoy.members[number]
+        if member.hop.held is None and member.first_tenure != entity.shard.tenure:
+            return False
+        return entity.services.fences.admit(self._calls[number], entity.shard)
 
     def _turned_on(self, feature: Feature) -> None:
         self._run_when_ready()
@@ -110,8 +127,8 @@ class ConvoyParticipant(Participant):
         for number in self._calls:
             member = members[number]
             time_us = max(services.clock.wall_us(), time_us)
-            if number in self._repeated:
-                members[number] = replace(member, left="alone")
+            if number in self._left:
+                members[number] = replace(member, left=self._left[number])
             elif self._works and (entity.is_damaged or services.loop.time() > until_s):
                 members[number] = replace(member, left="deferred")
             else:
@@ -139,25 +156,30 @@ class ConvoyParticipant(Participant):
             numbers=convoy.numbers[1:],
             state_actors=state_actors,
         )
-        self._send_on(onward, None)
+        # A failed query may have damaged the state, and then nobody else may read it.
+        if self._holds.may_share(self._call) and not entity.is_damaged:
+            _ConvoyReader(entity, self._call, self._onward_handler, self._holds).take_over(onward, self._levels)
+        else:
+            self._send_on(onward, None)
 
     def _run_member(self, number: int, member: Member, time_us: int, room_bytes: int) -> Member:
         """Run a member's calls, and keep or undo their events. Return the member as the later entities get it."""
         entity = self._entity
-        work = Work(entity, self._calls[number], time_us)
+        work = Work(entity, self._calls[number], time_us, member.expected)
         self._works[number] = work
+        stores_share = entity.stream not in member.checked
         is_held = len(self._convoy.stops) > 1
         context = self._holds.contexts.get(member.id)
         if context is None:
-            hop = work.run(is_held=is_held)
+            hop = work.run(stores_share=stores_share, is_held=is_held)
         else:
-            hop = context.run(work.run, is_held=is_held)
+            hop = context.run(work.run, stores_share=stores_share, is_held=is_held)
         size_bytes = _size_bytes(hop)
         if work.is_unusable or size_bytes > MEMBER_MAX_BYTES or _is_unusual(work):
             result = replace(member, left="alone")
         elif size_bytes - _size_bytes(member.hop) > room_bytes:
             result = replace(member, left="deferred")
-        elif hop.rejected is not None or member.expects_rejection:
+        elif hop.rejected is not None or member.expects_rejection or not stores_share:
             result = replace(member, hop=hop)
         else:
             if entity.sequence > work.version:
@@ -195,10 +217,7 @@ class ConvoyParticipant(Participant):
     # ---------------------------------------------------------------------------------------------------- the way back
 
     def _hop_failed(self, error: CallError, deadline: float) -> None:
-        if isinstance(error, Overloaded):
-            # The coordinator must learn which members it concerns.
-            error = Unavailable(self._hop.stops[1].stream, str(error))
-        super()._hop_failed(error, deadline)
+        super()._hop_failed(_naming_entity(error, self._hop), deadline)
 
     def _resolve_doubt(self, verdict: Verdict, waits_for: str, why: str) -> None:
         """Raise the epoch, and pass the doubt on. The convoy may have committed without a row for this entity."""
@@ -216,7 +235,7 @@ class ConvoyParticipant(Participant):
         if isinstance(verdict.error, OutcomeUnknown):
             self._resolve_doubt(verdict, verdict.error.target, verdict.error.why)
             return
-        if not verdict.fates or all(verdict.fates[number].what != "stored" for number in self._works):
+        if not verdict.fates or not self._storing(verdict.fates):
             if entity.shard.number in verdict.outdated:
                 entity.shard.raise_epoch(self._epoch)
             self._abort(verdict)
@@ -227,6 +246,12 @@ class ConvoyParticipant(Participant):
         self._commit(self._answers(verdict, decided_us=None))
         if not self._kept and entity.gate.answers is not None and not entity.ended:
             self._hold_until_stored()
+
+    def _storing(self, fates: Sequence[Fate]) -> list[int]:
+        """Return the members for which the entity stores an append."""
+        stream = self._entity.stream
+        members = self._convoy.members
+        return [each for each in self._works if fates[each].what == "stored" and stream not in members[each].checked]
 
     def _undo(self, fates: Sequence[Fate]) -> None:
         """Undo the kept members that do not take effect. Without fates, none does."""
@@ -252,7 +277,7 @@ class ConvoyParticipant(Participant):
         """
         is_deciding = decided_us is not None
         stamps = self._entity.services.stamps
-        numbers = [number for number in self._works if verdict.fates[number].what == "stored"]
+        numbers = self._storing(verdict.fates)
         kept = set(self._kept)
         version = self._version()
         if is_deciding:
@@ -308,6 +333,39 @@ class ConvoyParticipant(Participant):
             entity.discard_state()
 
 
+class _ConvoyReader(Reader):
+    """Waits for a convoy's verdict at an entity that all its members have only checked."""
+
+    __slots__ = ()
+
+    _margin_s = 0.0
+
+    def take_over(self, onward: ConvoyHop, levels: dict[str, int]) -> None:
+        self._levels = levels
+        self._share(onward)
+
+    def _later_crossings(self, hop: Hop) -> int:
+        assert isinstance(hop, ConvoyHop)
+        return hop.crossings
+
+    def _hop_failed(self, error: CallError, deadline: float) -> None:
+        super()._hop_failed(_naming_entity(error, self._hop), deadline)
+
+    def _pass_on(self, verdict: Verdict) -> None:
+        if isinstance(verdict.error, OutcomeUnknown):
+            # A resent hop reports this while its first copy may still be on its way.
+            self._resolve_doubt(verdict, verdict.error.target, verdict.error.why)
+        else:
+            super()._pass_on(verdict)
+
+
+def _naming_entity(error: CallError, hop: Hop) -> CallError:
+    """Return the error of the hop after ``hop`` in a form that tells the coordinator which members it concerns."""
+    if isinstance(error, Overloaded):
+        return Unavailable(hop.stops[1].stream, str(error))
+    return error
+
+
 def _size_bytes(hop: Hop) -> int:
     return hop.size_bytes + len(hop.rejection)
 
@@ -328,7 +386,7 @@ def _promises(
     for member, fate in zip(members, fates, strict=True):
         if fate.what == "stored":
             assert fate.record is not None
-            for index, promise in enumerate(member.hop.promises):
+            for index, promise in enumerate([each for each in member.hop.promises if each.body != GUARD]):
                 drafts.setdefault(promise.stream, []).append((promise.body, record_for(fate.record, index)))
     promises: list[Promise] = []
     for guard in guards:

@@ -34,7 +34,7 @@ from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, Member
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
-from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lane, Lanes
+from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lane, Lanes, suits
 from actorkit.transactions.order import SHARED_FROM, KnownLevels, busy_by_node, by_node
 from actorkit.transactions.records import Share, TransactionRecord
 
@@ -43,10 +43,6 @@ _CALLS_MAX: Final = 512
 """The limit on the calls of all members, and so on the entities of a trip and on the work for its verdict."""
 _SETBACKS_MAX: Final = 8
 """A transaction runs alone after this many trips without a result, or waits for a stalled entity."""
-_COMMON_SHARE: Final = 1 / 20
-"""A rider has two entities that are each in this share of the node's contended transactions; see ``Demand``."""
-_COMMON_SHARE_IN_LANE: Final = 1 / 64
-"""The same for a shared lane. Near one threshold, half would ride, and their convoys would wait for the other half."""
 _SHARING: Final = 1.5
 """A lane is *shared* after a trip with this many members per entity, not counting the entity with the most.
 
@@ -69,7 +65,7 @@ Confirm: TypeAlias = Callable[[str, float], "asyncio.Future[Verdict]"]
 
 
 class Rider(Protocol):
-    """A transaction that has its turn for a convoy. Each of the last five methods ends that turn."""
+    """A transaction that has its turn for a convoy. Each of the last six methods ends that turn."""
 
     call: Call[Any]
     requests: dict[str, list[Request]]
@@ -105,6 +101,10 @@ class Rider(Protocol):
 
     def trip_decided(self, record: TransactionRecord, unconfirmed: Sequence[Share], confirm: Confirm) -> None:
         """Reply once these shares are stored."""
+        ...
+
+    def trip_rejected(self, record: TransactionRecord) -> None:
+        """Fail with a rejection that is not stored."""
         ...
 
     def trip_aborted(self, verdict: Verdict) -> None:
@@ -169,22 +169,24 @@ class Departures:
         self._trip_s = 0.0
         """The time that a trip takes until its verdict. It rises quickly, and falls slowly."""
 
-    def suits(self, streams: Collection[str], busy: list[str]) -> bool:
-        """Return whether a transaction with these entities should ride. Those in ``busy`` have a level."""
-        shared: list[str] = []
-        least_share = _COMMON_SHARE
+    def offer(self, streams: Collection[str]) -> bool:
+        """Count a transaction that would hold these entities alone, and return whether it is to ride."""
+        contended: list[str] = []
+        has_shared_lane = False
         for stream in streams:
             if stream in self._lanes.of and self._loop.time() < self._lanes.of[stream].shared_until_s:
-                shared.append(stream)
-                least_share = _COMMON_SHARE_IN_LANE
+                contended.append(stream)
+                has_shared_lane = True
             elif stream in self._probes or (stream in self.wanted and self.wanted[stream] + 1 >= SHARED_FROM):
                 # The riders of a stalled entity have no turn, and lone transactions would keep getting in before them.
-                shared.append(stream)
-        if not shared or self._demand.count(streams, self._loop.time()) < least_share:
+                contended.append(stream)
+        if not contended:
             return False
+        demand = self._demand.count(streams, self._loop.time())
         if self._refused_s and self._must_stay_refusable(streams):
             return False
-        return len({*shared, *busy}) > 1
+        busy = {*contended, *filter(self._levels.of, streams)}
+        return suits(busy=len(busy), demand=demand, has_shared_lane=has_shared_lane)
 
     def note_refused(self, streams: Collection[str]) -> None:
         """Take note that an overloaded owner has refused a lone transaction with these entities."""
@@ -268,6 +270,9 @@ class Departures:
             error = Unavailable(call.pid.id, "it has waited for a convoy until its deadline")
             return partial(rider.trip_aborted, Verdict(error=error))
         if rider.trips + rider.stalls >= _SETBACKS_MAX:
+            return rider.run_alone
+        if call.fence is not None and not self._services.fences.holds(call):
+            # Its first hop then fails, as that of any transaction whose caller has moved.
             return rider.run_alone
         if self._refused_s and self._must_stay_refusable(rider.requests):
             return rider.run_alone
@@ -375,7 +380,9 @@ class Departures:
         if verdict.error is None:
             has_room = not trip.is_full and all(fate.what != "deferred" for fate in verdict.fates)
             if has_room and trip.timer is not None:
-                trip.expected = min(len(self._lanes.of[trip.streams[0]].waiting) + len(trip.riders), _MEMBERS_MAX)
+                # After a stale check, ``transact`` pauses before it runs again.
+                returning = [fate for fate in verdict.fates if not (fate.is_stale and fate.what == "unstored")]
+                trip.expected = min(len(self._lanes.of[trip.streams[0]].waiting) + len(returning), _MEMBERS_MAX)
             # One trip that has waited for a frozen node must not make the next riders give up.
             took_s = min(self._loop.time() - trip.began_s, 2 * max(self._trip_s, _PATIENCE_MIN_S))
             self._trip_s = max(took_s, (3 * self._trip_s + took_s) / 4)
@@ -394,15 +401,16 @@ class Departures:
         passing: set[str] = set()
         confirm = partial(self._confirm, trip)
         for rider, fate in zip(trip.riders, fates, strict=True):
-            if fate.rejected is not None:
-                rejecting.add(rider.stream_of(fate.rejected))
-            elif fate.what in ("stored", "again"):
+            if fate.rejected is None and fate.what in ("stored", "again"):
                 passing.update(rider.requests)
+            elif fate.rejected is not None and not fate.is_stale:
+                rejecting.add(rider.stream_of(fate.rejected))
             if fate.record is not None:
-                unconfirmed: list[Share] = []
                 if fate.what == "stored":
                     unconfirmed = [share for share in fate.record.shares if share.stream != trip.streams[-1]]
-                rider.trip_decided(fate.record, unconfirmed, confirm)
+                    rider.trip_decided(fate.record, unconfirmed, confirm)
+                else:
+                    rider.trip_rejected(fate.record)
                 continue
             rider.call.queue_again()
             if fate.what == "alone":

@@ -18,12 +18,16 @@ from actorkit.transactions.records import Layout, Share, TransactionRecord, enco
 
 def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
     """Handle a hop that is not a repetition. Return False if later calls must wait."""
+    holds = entity.services.provided(Holds)
     if not call.args[0].stops[0].requests:
+        readers = holds.readers.get(entity.stream)
+        if readers is not None and readers.has_convoy and not call.handler.kind.passes_queue:
+            # A caller's retry uses this query to get behind the convoy that has its key.
+            return not readers.holds_back(entity, call)
         _answer_empty_query(entity, call)
         return not entity.ended
     onward_handler = NEXT if call.handler.kind.writes else READ
     participant: Participant
-    holds = entity.services.provided(Holds)
     if holds.may_share(call):
         participant = Reader(entity, call, onward_handler, holds)
     else:

@@ -99,6 +99,11 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """The time that a hop with promises must have left in order to run. Its commit and its verdict need it."""
         return max(self.hold_s, HOLD_MIN_S) / 2
 
+    @property
+    def only_checks(self) -> bool:
+        """True if the receiver of this hop has nothing to run but checks."""
+        return self.stops[0].has_only_checks
+
 
 class CheckedHop(Hop, frozen=True, array_like=True, gc=False):
     """A hop of ``transact``. It may have checks and guards."""
@@ -115,13 +120,18 @@ class Fate(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``stored``: it has taken effect, or its rejection is stored with its key.
     - ``unstored``: it is rejected, and that is not remembered.
     - ``again``: it has run everywhere, but its result does not stand. It takes the next trip.
-    - ``deferred``: the trip had no time or no room for it. It takes the next one.
+    - ``deferred``: the trip had no time or no room for it, or could not confirm its fence. It takes the next one.
     - ``alone``: it needs the protocol of a lone transaction.
     """
     rejected: int | None = None
     """The index of the call that was rejected."""
     record: TransactionRecord | None = None
     """Its result, if that stands."""
+
+    @property
+    def is_stale(self) -> bool:
+        """True if a check has rejected it. That says nothing about other transactions."""
+        return self.rejected is not None and self.rejected < 0
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -151,6 +161,10 @@ class Verdict(msgspec.Struct, frozen=True):
     def is_partial(self) -> bool:
         """True if ``record`` has only the replies of the entity that recalled it."""
         return self.is_recalled and self.record is not None and self.record.layout is not Layout.FULL
+
+    @property
+    def has_stored_member(self) -> bool:
+        return any(fate.what == "stored" for fate in self.fates)
 
 
 def stops_of(

@@ -1,4 +1,4 @@
-"""Finds which transactions have entities in common, and groups those that wait for a convoy. This module does no I/O.
+"""Decides which transactions ride, and groups those that wait for a convoy. This module does no I/O.
 
 Transactions that have a common entity share a *lane*, and a lane has one trip at a time. A lane keeps its entities for
 a while. Otherwise thirty nights of a hotel would fall apart into many small convoys, which overlap with those of other
@@ -26,6 +26,20 @@ AGE_MAX_S: Final = 2.0
 """An older lane is formed anew from its links, so that one transaction does not tie two sales together for good."""
 _LINKS_MAX: Final = 1_000
 _COUNTED_MAX: Final = 1_024
+_COMMON_SHARE: Final = 1 / 20
+"""A rider has two entities that are each in this share of the node's contended transactions; see ``Demand``."""
+_COMMON_SHARE_IN_LANE: Final = 1 / 64
+"""The same for a shared lane. Near one threshold, half would ride, and their convoys would wait for the other half."""
+
+
+def suits(*, busy: int, demand: float, has_shared_lane: bool) -> bool:
+    """Return whether a transaction with a contended entity should ride.
+
+    ``busy`` counts its entities that are busy or contended, and ``demand`` is the result of ``Demand.count``.
+    """
+    if has_shared_lane:
+        return busy > 1 and demand >= _COMMON_SHARE_IN_LANE
+    return busy > 1 and demand >= _COMMON_SHARE
 
 
 class Demand:

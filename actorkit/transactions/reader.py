@@ -51,23 +51,26 @@ class Reader(Participant):
         return bool(self._entity.gate.unacknowledged())
 
     def _send_on(self, hop: Hop, draft: Append | None) -> None:
-        entity = self._entity
-        call = self._call
         assert self._work is not None
         if self._work.has_failed:
             # The query may have damaged the state, so nobody else may read it. The transaction cannot commit.
             super()._send_on(hop, None)
         else:
-            self._epoch = entity.shard.epoch
-            self._has_guard = bool(hop.promises)
-            self._saw_only_stored = not self._awaits_appends()
-            self._forward(hop, None)
-            entity.held = None
-            entity.held_change = None
-            self._holds.share(entity, call)
-            self._is_sharing = True
+            self._share(hop)
         assert self._onward is not None
-        self._onward.attempt = call.attempt
+        self._onward.attempt = self._call.attempt
+
+    def _share(self, hop: Hop) -> None:
+        """Send the transaction to its next entity, and keep only writers out until its verdict."""
+        entity = self._entity
+        self._epoch = entity.shard.epoch
+        self._has_guard = bool(hop.promises)
+        self._saw_only_stored = not self._awaits_appends()
+        self._forward(hop, None)
+        entity.held = None
+        entity.held_change = None
+        self._holds.share(entity, self._call)
+        self._is_sharing = True
 
     def _answered(self, deadline: float, answer: asyncio.Future[Any]) -> None:
         if not self._is_sharing:
@@ -79,7 +82,9 @@ class Reader(Participant):
             without_frames(error)
             self._hop_failed(error, deadline)
             return
-        verdict: Verdict = answer.result()
+        self._pass_on(answer.result())
+
+    def _pass_on(self, verdict: Verdict) -> None:
         shard = self._entity.shard
         if shard.number in verdict.outdated:
             shard.raise_epoch(self._epoch)
@@ -124,8 +129,8 @@ class Reader(Participant):
         call = self._call
         shard = entity.shard
         # The store has checked the guard of a commit. The output gate might run such a hop again.
-        is_stored = call.handler.kind.writes and verdict.record is not None
-        shows_no_state = verdict.record is None and verdict.index is None
+        is_stored = call.handler.kind.writes and (verdict.record is not None or verdict.has_stored_member)
+        shows_no_state = verdict.record is None and verdict.index is None and not verdict.fates
         is_current = self._saw_only_stored and shard.epoch == self._epoch and shard.lease_is_valid()
         if is_stored or shows_no_state or is_current:
             call.reply(verdict)

@@ -55,13 +55,15 @@ class Work:
         "views",
     )
 
-    def __init__(self, entity: Entity, call: Call[Any], time_us: int) -> None:
-        """Prepare to run the calls that the hop ``call`` has for this entity."""
+    def __init__(
+        self, entity: Entity, call: Call[Any], time_us: int, expected: Mapping[int, bytes] = _NO_READS
+    ) -> None:
+        """Prepare to run the calls that the hop ``call`` has for this entity. ``expected`` has a member's checks."""
         self._entity = entity
         self._call = call
         hop: Hop = call.args[0]
         self._hop = hop
-        self._expected = _NO_READS
+        self._expected = expected
         if isinstance(hop, CheckedHop):
             self._expected = hop.expected
         handlers: list[str] = []
@@ -119,8 +121,8 @@ class Work:
     def run(self, *, stores_share: bool = True, is_held: bool = False) -> Hop:
         """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it.
 
-        ``stores_share`` is false for a ``Reader``, which a stored transaction does not name. In a convoy, the entity
-        ``is_held``, and so makes a promise, even if it is the transaction's last.
+        ``stores_share`` is false for an entity that is only read, which a stored transaction does not name. In a
+        convoy, the entity ``is_held``, and so makes a promise, even if it is the transaction's last.
         """
         entity = self._entity
         decision = self.decision

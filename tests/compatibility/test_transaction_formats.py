@@ -135,8 +135,14 @@ def test_a_convoy_and_its_records_have_these_fields():
     convoy = ConvoyHop((), members=(member,), numbers=((4,),), crossings=5, patience_s=6.0, state_actors=("safe/a",))
     sent = msgspec.msgpack.decode(CONVOY_SIGNATURE.encode((convoy,)))
     trace, hop = msgspec.msgpack.decode(msgspec.msgpack.encode((NO_TRACE, HOP)))
-    assert sent[len(hop) :] == [[["tx:1", "key", 2, trace, hop, True, 3, "alone"]], [[4]], 5, 6.0, ["safe/a"]]
+    sent_member = ["tx:1", "key", 2, trace, hop, True, 3, "alone", {}, [], None, 0]
+    assert sent[len(hop) :] == [[sent_member], [[4]], 5, 6.0, ["safe/a"]]
     assert CONVOY_SIGNATURE.decode(CONVOY_SIGNATURE.encode((convoy,))) == (convoy,)
+    for conditions in ({"expected": {-1: b"hash"}, "checked": ("safe/b",)}, {"fence": (1, 2), "first_tenure": 3}):
+        conditional = replace(convoy, members=(member, replace(member, **conditions)))
+        encoded = CONVOY_SIGNATURE.encode((conditional,))
+        assert encoded == msgspec.msgpack.encode({"conditional": conditional})
+        assert CONVOY_SIGNATURE.decode(encoded) == (conditional,)
 
     record = replace(RECORD, layout=Layout.LISTING, follows=(Predecessor("tx:0", SHARE),))
     stored = [*msgspec.msgpack.decode(recorded("record")), 1, [["tx:0", ["safe/a", 1, 2]]]]

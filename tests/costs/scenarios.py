@@ -16,8 +16,10 @@ from actorkit import (
     PersistentActor,
     Run,
     State,
+    Transaction,
     applies,
     command,
+    query,
     step,
     workflow,
 )
@@ -68,6 +70,10 @@ class Tally(PersistentActor[Total, Added], name="budgeted-tally"):
         self.emit(Added(-units))
         self.send(self.get(Tally, "receiver").add(units))
 
+    @query
+    def units(self) -> int:
+        return self.state.units
+
 
 @step
 async def double(units: int) -> int:
@@ -84,6 +90,16 @@ async def three_commands(run: Run) -> int:
 @workflow(name="budgeted-steps")
 async def three_steps(run: Run) -> int:
     return await double(await double(await double(1)))
+
+
+@workflow(name="budgeted-order")
+async def order(run: Run) -> None:
+    await run.atomically(run.get(Tally, "type").add(1), run.get(Tally, "hall").add(1))
+
+
+async def checkout(tx: Transaction) -> None:
+    units = 1 + await tx.get(Tally, "prices").units()
+    tx.add(tx.get(Tally, "type").add(units), tx.get(Tally, "hall").add(units))
 
 
 async def plain_command(system: ActorSystem, number: int) -> None:
@@ -135,6 +151,16 @@ async def transaction(system: ActorSystem, number: int) -> None:
     assert await system.atomically(payer.add(-1), payee.add(1), idempotency_key=f"key-{number}") == (-total, total)
 
 
+async def checkouts_at_once(system: ActorSystem, number: int) -> None:
+    await asyncio.gather(*(system.transact(checkout) for _ in range(32)))
+    assert await system.get(Tally, "hall").units() == 32 * (number + 1)
+
+
+async def orders_at_once(system: ActorSystem, number: int) -> None:
+    await asyncio.gather(*(system.get(order, f"run-{number}-{each}")() for each in range(32)))
+    assert await system.get(Tally, "hall").units() == 32 * (number + 1)
+
+
 async def message(system: ActorSystem, number: int) -> None:
     await system.get(Tally, "sender").pass_on(1)
     await asyncio.sleep(0.01)  # Virtual time passes only after the delivery.
@@ -165,6 +191,8 @@ SCENARIOS = {
     "100 rows for PostgreSQL, with their checksums": Scenario(packed_rows, warm_ups=1, counted=10),
     "command that sends a message, with its delivery": Scenario(message),
     "keyed transaction of two entities": Scenario(transaction),
+    "32 calls of transact at once, on a price and two busy entities": Scenario(checkouts_at_once, 3, counted=3),
+    "32 runs at once, each with a transaction of two busy entities": Scenario(orders_at_once, 3, counted=3),
     "run of three commands": Scenario(run_of_commands),
     "run of three @step functions": Scenario(run_of_steps),
     # Keep this last, or the others would count the sweeps for its class.

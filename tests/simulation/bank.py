@@ -7,7 +7,7 @@ second, so the nodes keep disagreeing on the order of the accounts.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -250,21 +250,26 @@ class Bank:
             key = None
             if moved and random.random() < 0.5:
                 key = tag
-            is_repeated = key is not None and random.random() < 0.2
-            for attempt in range(_ATTEMPTS_MAX):
-                node = random.choice(self.world.nodes[: self.load.callers_nodes])
-                try:
-                    await self._transact(node, name, (tag, read, moved), key)
-                except Rejected:
-                    break
-                except CallError as error:
-                    if key is None and isinstance(error, OutcomeUnknown):
-                        break
-                    await self._sleep(0.01 * 3**attempt)
-                else:
-                    if not is_repeated:
-                        break
-                    is_repeated = False
+            await self._ask_to_level(self.world.nodes[: self.load.callers_nodes], name, (tag, read, moved), key, random)
+
+    async def _ask_to_level(
+        self, nodes: Sequence[Any], name: str, args: tuple[Any, ...], key: str | None, random: Random
+    ) -> None:
+        """Like ``_ask``, for ``level_out``. Each attempt goes to one of these nodes."""
+        is_repeated = key is not None and random.random() < 0.2
+        for attempt in range(_ATTEMPTS_MAX):
+            try:
+                await self._transact(random.choice(nodes), name, args, key)
+            except Rejected:
+                return
+            except CallError as error:
+                if key is None and isinstance(error, OutcomeUnknown):
+                    return
+                await self._sleep(0.01 * 3**attempt)
+            else:
+                if not is_repeated:
+                    return
+                is_repeated = False
 
     async def _transact(self, node: Any, name: str, args: tuple[Any, ...], key: str | None) -> None:
         if not node.up:
@@ -288,13 +293,17 @@ class Bank:
     async def _start_runs(self, clients: list[SimulatedClient], random: Random) -> None:
         for number in range(self.load.runs):
             await self._sleep(self.load.seconds / self.load.runs * random.random())
-            ids = self.runs[f"run-{number}"] = random.sample(self._ids, random.randint(2, min(4, len(self._ids))))
-            while True:
-                try:
-                    await random.choice(clients).get(circulate, f"run-{number}").start(ids)
-                    break
-                except CallError:
-                    await self._sleep(0.2)
+            await self._start_run(clients, f"run-{number}", random)
+
+    async def _start_run(self, clients: list[SimulatedClient], id: str, random: Random) -> None:
+        ids = random.sample(self._ids, random.randint(2, min(4, len(self._ids))))
+        self.runs[id] = ids
+        while True:
+            try:
+                await random.choice(clients).get(circulate, id).start(ids)
+                return
+            except CallError:
+                await self._sleep(0.2)
 
     @property
     def _fee_account(self) -> str:

@@ -14,12 +14,14 @@ from actorkit.testing.simulation import Fault, FaultPlan, StoreSettings
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Finding, Trial
 from actorkit.transactions import convoy, convoy_participant, promises
-from actorkit.transactions.convoy_participant import ConvoyParticipant
+from actorkit.transactions.convoy_participant import ConvoyParticipant, _ConvoyReader
+from actorkit.transactions.coordinator import _Transaction
+from actorkit.transactions.holds import _Readers
 from actorkit.transactions.hops import again
 from actorkit.transactions.promises import PromiseKeeper
 from actorkit.transactions.work import Work
 from tests.simulation.bank_switches import BankSwitch
-from tests.simulation.baskets import BASKETS, BRIEF
+from tests.simulation.baskets import BASKETS, BRIEF, CHECKOUTS
 
 __all__ = ["BASKET_SWITCHES", "WRITE_ERRORS", "BasketSwitch"]
 
@@ -97,7 +99,29 @@ def _members_are_not_undone() -> list[Any]:
 
 
 def _members_follow_nobody() -> list[Any]:
-    return [patch.object(convoy._Order, "predecessors", lambda self, shares: ())]
+    return [patch.object(convoy._Order, "predecessors", lambda self, shares, checked: ())]
+
+
+def _members_lose_their_checks() -> list[Any]:
+    as_member = _Transaction.as_member
+
+    def unchecked(*args: Any, **options: Any) -> convoy.Member:
+        return replace(as_member(*args, **options), expected={})
+
+    return [patch.object(_Transaction, "as_member", unchecked)]
+
+
+def _convoys_keep_no_writer_out() -> list[Any]:
+    holds_back = _Readers.holds_back
+
+    def unless_convoy(self: _Readers, *args: Any) -> bool:
+        return not self.has_convoy and holds_back(self, *args)
+
+    return [patch.object(_Readers, "holds_back", unless_convoy)]
+
+
+def _doubts_of_readers_count_as_aborts() -> list[Any]:
+    return [patch.object(_ConvoyReader, "_resolve_doubt", lambda self, _, *doubt: self._abort(again(*doubt)))]
 
 
 WRITE_ERRORS = tuple(Fault("write_errors", 0.1 * n, 0.03, intensity=1.0) for n in range(1, 7))
@@ -137,5 +161,20 @@ BASKET_SWITCHES: tuple[BasketSwitch, ...] = (
         _members_follow_nobody,
         load=BRIEF,
         finds="[projection]",
+    ),
+    BasketSwitch("checks of members", "a stale read of a member commits", _members_lose_their_checks, load=CHECKOUTS),
+    BasketSwitch(
+        "shared hold",
+        "an entity that a convoy has checked lets writers in before the verdict",
+        _convoys_keep_no_writer_out,
+        load=replace(CHECKOUTS, rush=0, accounts=4, waves=6, lead_s=0.005),
+    ),
+    BasketSwitch(
+        "reader in doubt",
+        "a shared entity without a verdict reports an abort",
+        _doubts_of_readers_count_as_aborts,
+        _LOST_VERDICTS,
+        replace(_SLOW, rush=0, checkouts=8),
+        _ANY,
     ),
 )

@@ -36,13 +36,15 @@ from tests.simulation.bank import Bank, BankLoad, Leg, Request
 from tests.simulation.bank_trials import BankSimulation
 from tests.transactions.consumer import Consumer
 
-__all__ = ["BASKETS", "BRIEF", "CALM_BASKETS", "KINDS", "BasketLoad", "Baskets", "rush_hour"]
+__all__ = ["BASKETS", "BRIEF", "CALM_BASKETS", "CHECKOUTS", "KINDS", "BasketLoad", "Baskets", "rush_hour"]
 
 KINDS: Final = (*(name for name, kind in CATALOGUE.items() if kind.in_swarm), "standby_outage", "store_failover")
 _NODES: Final = ("node-1", "node-2", "node-3")
 _LOSING_WRITES: Final = {"store_crash", "machine_crash", "sync_error", "store_failover"}
 """After these faults, the store may lack writes that were visible."""
 _NEVER_S: Final = 1e9
+_PRICES: Final = ("a-price", "az-price")
+"""Accounts that checkouts read, and few baskets change. By their names, they come before and after the others."""
 
 # ------------------------------------------------------------------------------------------------------- the entities
 
@@ -158,6 +160,12 @@ class BasketLoad(BankLoad, frozen=True, kw_only=True, omit_defaults=True):
     """The share of calls that are queries, or commands without an event."""
     unusual: float = 0.05
     """The share of calls that fail, delete their entity, or send a message."""
+    checkouts: int = 0
+    """The calls of ``transact`` in each wave. Most read a price, and each changes two accounts."""
+    repriced: float = 0.1
+    """With checkouts, the share of baskets that change a price, and of checkouts that a change races."""
+    rushed_runs: int = 0
+    """The runs that start with each wave. Each has two transactions."""
     batch_max_appends: int = 4096
 
     @property
@@ -170,6 +178,7 @@ BRIEF: Final = BasketLoad(
     accounts=3, shards=12, seconds=0.3, waves=3, rush=12, clients=0, auditors=0, impatient=0, runs=0, unusual=0.0
 )
 """Only a few waves."""
+CHECKOUTS: Final = replace(BRIEF, rush=4, checkouts=8, repriced=0.3)
 
 
 class Baskets(Bank):
@@ -196,6 +205,11 @@ class Baskets(Bank):
         def decided(members: Sequence[Member], *args: Any) -> Sequence[Fate]:
             fates = decide(members, *args)
             self.situations.update(map(_situation_of, members, fates))
+            for member, fate in zip(members, fates, strict=True):
+                if member.checked:
+                    self.situations[f"checkout, {_situation_of(member, fate)}"] += 1
+                if member.fence is not None:
+                    self.situations[f"step, {fate.what}"] += 1
             return fates
 
         with (
@@ -244,6 +258,14 @@ class Baskets(Bank):
         for wave, time_s in enumerate(sorted(times_s)):
             await self.world.sleep_until(began_s + time_s)
             client = random.choice(clients)
+            node = self.world.nodes[clients.index(client)]
+            for number in range(load.checkouts):
+                asking.append(asyncio.ensure_future(self._check_out(node, f"checkout-{wave}-{number}", random)))
+                if random.random() < load.repriced:
+                    asking.append(asyncio.ensure_future(self._reprice(clients, f"price-{wave}-{number}", random)))
+            for number in range(load.rushed_runs):
+                starting = self._start_run(clients, f"run-{wave}-{number}", random)
+                asking.append(asyncio.ensure_future(starting))
             for number in range(load.rush):
                 request = self._drawn(f"rush-{wave}-{number}", random)
                 deadline_s = None
@@ -253,6 +275,19 @@ class Baskets(Bank):
                 if request.key is not None and random.random() < 0.1:
                     asking.append(asyncio.ensure_future(self._ask(random.choice(clients), request)))
         await asyncio.gather(*asking)
+
+    async def _check_out(self, node: Any, tag: str, random: Random) -> None:
+        read = random.sample(_PRICES, random.choice([1, 1, 2]))
+        if random.random() < 0.15:
+            read.append(random.choice(self._ids))
+        key = random.choice([tag, None])
+        await self._ask_to_level([node], tag, (tag, read, random.sample(self._ids, 2)), key, random)
+
+    async def _reprice(self, clients: list[SimulatedClient], tag: str, random: Random) -> None:
+        """Change a price and an account from any node, while the convoy of a wave may be between the two."""
+        await self._sleep(random.random() * self.load.lead_s)
+        legs = [Leg(id, "move", (1, "", "")) for id in (random.choice(_PRICES), random.choice(self._ids))]
+        await self._ask(random.choice(clients), Request(tag, legs))
 
     def _drawn(self, tag: str, random: Random) -> Request:
         ids = [*self._ids, *self.load.others]
@@ -266,6 +301,8 @@ class Baskets(Bank):
         if not is_transaction:
             del chosen[1:]
         legs = [self._drawn_leg(id, random) for id in chosen]
+        if self.load.checkouts and is_transaction and random.random() < self.load.repriced:
+            legs.append(Leg(random.choice(_PRICES), "move", (random.choice([-1, 1]), "", "")))
         key = None
         if any(leg.name != "look" for leg in legs) and random.random() < 0.6:
             key = tag
@@ -295,6 +332,8 @@ class Baskets(Bank):
 
 
 def _situation_of(member: Member, fate: Fate) -> str:
+    if fate.is_stale:
+        return f"stale, {fate.what}"
     if fate.rejected is not None:
         return f"rejected, {fate.what}"
     if member.expects_rejection and fate.what == "again":
@@ -357,6 +396,9 @@ def _load_of(random: Random) -> BasketLoad:
         batch_max_appends=random.choice([2, 4096]),
         is_cramped=random.random() < 0.1,
         is_disordered=random.random() < 0.15,
+        checkouts=random.choice([0, 0, 6, 10]),
+        repriced=random.choice([0.0, 0.1]),
+        rushed_runs=random.choice([0, 0, 0, 9]),
     )
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from actorkit.testing.simulation import Fault, FaultPlan
 from actorkit.testing.simulation.trial import Trial
 from tests.simulation.basket_switches import BASKET_SWITCHES, WRITE_ERRORS, BasketSwitch
-from tests.simulation.baskets import BASKETS, BRIEF, CALM_BASKETS, KINDS, BasketLoad, Baskets, rush_hour
+from tests.simulation.baskets import BASKETS, BRIEF, CALM_BASKETS, CHECKOUTS, KINDS, BasketLoad, Baskets, rush_hour
 from tests.support.tiers import slow_after
 
 GROUPS = [KINDS[first::12] for first in range(12)]
@@ -41,6 +41,16 @@ def test_convoys_are_strictly_serializable_under_each_kind_of_fault(number: int,
     assert checked(rush_hour(sim_seed + number, GROUPS[number])).counted("convoys")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("number", slow_after(0, range(len(GROUPS)), long_after=4))
+def test_checkouts_and_steps_in_convoys_are_strictly_serializable_under_faults(number: int, sim_seed: int) -> None:
+    trial = rush_hour(sim_seed + number, GROUPS[number])
+    load = replace(trial.settings, accounts=2, waves=2, rush=3, checkouts=6, repriced=0.2, rushed_runs=9)
+    situations = checked(Trial(trial.seed, load, trial.plan)).situations
+    assert situations["checkout, stored"]
+    assert situations["step, stored"]
+
+
 @pytest.mark.parametrize("number", slow_after(0, range(60), long_after=3))
 def test_no_basket_fails_or_stalls_while_a_node_leaves_and_joins(number: int, sim_seed: int) -> None:
     assert checked(CALM_BASKETS.trial(sim_seed + number), CALM_BASKETS).counted("convoys")
@@ -57,8 +67,9 @@ def test_fresh_seeds_of_the_baskets_find_nothing(number: int, sim_seed: int) -> 
     "stride", [pytest.param(12, marks=pytest.mark.slow), pytest.param(1, marks=[pytest.mark.slow, pytest.mark.heavy])]
 )
 @pytest.mark.parametrize("node", ["node-1", "node-2", "node-3"])
-def test_a_node_may_crash_at_each_step_of_a_convoy(node: str, stride: int, sim_seed: int) -> None:
-    load = replace(BRIEF, waves=1, seconds=0.01, rush=8, lead_s=0.0)
+@pytest.mark.parametrize("checkouts", [0, pytest.param(6, marks=pytest.mark.heavy)])
+def test_a_node_may_crash_at_each_step_of_a_convoy(checkouts: int, node: str, stride: int, sim_seed: int) -> None:
+    load = replace(BRIEF, waves=1, seconds=0.01, rush=8 - checkouts, checkouts=checkouts, lead_s=0.0)
     for step in count(0, stride):
         crash = Fault("crash_at_step", 0.5, 0.05, node, (step + 0.5) / STEPS)
         baskets = checked(Trial(sim_seed, load, FaultPlan((crash,), 0.75)))
@@ -78,6 +89,13 @@ def test_the_workload_has_every_fate_and_recovers_rows_with_several_appends() ->
         if not missing:
             break
     assert not missing
+
+
+@pytest.mark.thorough
+def test_checkouts_form_convoys_in_which_some_are_stale(sim_seed: int) -> None:
+    situations = checked(Trial(sim_seed, CHECKOUTS), CALM_BASKETS).situations
+    assert situations["checkout, stored"]
+    assert situations["checkout, stale, unstored"]
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from actorkit.ids import NO_TRACE
 from actorkit.transactions.convoy import Member, fates_of
 from actorkit.transactions.hops import Hop
-from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lanes
+from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lanes, suits
 from actorkit.transactions.records import Share
 
 ENTITIES = "abcde"
@@ -121,6 +121,14 @@ def test_demand_is_the_share_of_a_transactions_second_most_common_entity(baskets
     for number, basket in enumerate(baskets, 1):
         counts = sorted(sum(entity in each for each in baskets[:number]) for entity in basket)
         assert demand.count(basket, 0) == counts[-2] / number
+
+
+def test_a_transaction_suits_a_convoy_if_two_of_its_entities_are_busy_and_common():
+    assert suits(busy=2, demand=1 / 20, has_shared_lane=False)
+    assert not suits(busy=1, demand=1, has_shared_lane=True)
+    assert not suits(busy=2, demand=1 / 40, has_shared_lane=False)
+    assert suits(busy=2, demand=1 / 40, has_shared_lane=True)
+    assert not suits(busy=2, demand=1 / 100, has_shared_lane=True)
 
 
 def test_demand_follows_a_new_sale_and_forgets_after_a_pause():

@@ -197,7 +197,7 @@ async def overtake_a_convoy(systems):
         loop.call_at(hop.deadline, hop.expire)
         return hop.future
 
-    with patch.object(Departures, "suits", lambda *_: True):
+    with patch.object(Departures, "offer", lambda *_: True):
         await atomically(a.deposit(0), b.deposit(0), c.deposit(0))
         with patch.object(holds, "begin", begin):
             members = atomically(a.need(1), b.deposit(1)), atomically(b.deposit(1), c.need(1))
