@@ -191,6 +191,24 @@ async def test_an_order_may_name_a_pool_twice_and_its_holds_end_together(service
     assert await reserved(service, "show") == {"adult": 2, "child": 1, "hall": 3}
 
 
+@pytest.mark.parametrize("call", ["reserve-all", "confirm-all"])
+async def test_a_rejected_order_names_no_version_that_its_earlier_items_would_have_made(service, call):
+    await hotel(service, rooms=3)
+    await stay(service, "ann", "mon", hold_s=600)
+    await stay(service, "bob", "mon", hold_s=600)
+    await service.release("h~bob")
+    body = {"reservations": [{"pool_id": "h", "slots": ["tue"]}] * 4}
+    if call == "confirm-all":
+        body = {"confirmations": [{"reservation_id": "h~ann"}, {"reservation_id": "h~bob"}]}
+    refused = await service.post(call, body, key="k")
+    assert refused.status == 409
+    assert refused.body["version"] == 4
+    [pool] = (await service.post("availability", {}, token=refused.token)).body["pools"]
+    assert pool["version"] == 4
+    await stay(service, "eve", "wed")
+    assert (await service.post(call, body, key="k")).raw == refused.raw
+
+
 @pytest.mark.parametrize("key", [None, "k"])
 async def test_each_item_of_a_batch_has_its_own_slots(service, key):
     await hotel(service, rooms=1)
