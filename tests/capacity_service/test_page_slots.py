@@ -125,3 +125,27 @@ async def test_a_choice_of_slots_stays_what_the_visitor_chose(tmp_path):
         await page.keyboard.press("Escape")
         await expect(page.get_by_role("button", name="Show slots of show")).to_be_focused()
         assert faults == []
+
+
+@pytest.mark.heavy
+async def test_a_range_takes_the_slots_between_its_ends_in_time(tmp_path):
+    as_added = {
+        "months": ["aug-31", "sep-1", "oct-1"],
+        "hours": ["11am", "1pm", "9pm"],
+        "days": ["31.08.2030", "01.09.2030", "02.09.2030"],
+    }
+    added_backwards = {"times": ["9:30", "10:00", "10:30"], "dates": ["2030-08-31", "2030-09-01", "2030-09-02"]}
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        for pool_id, ids in as_added.items():
+            await service.post("pools", {"pool_id": pool_id, "slots": dict.fromkeys(ids, 1)})
+        for pool_id, ids in added_backwards.items():
+            await service.post("pools", {"pool_id": pool_id, "slots": dict.fromkeys(reversed(ids), 1)})
+        page, faults = await open_page(browser, service.base)
+        for pool_id, ids in (as_added | added_backwards).items():
+            await press(page, f"Show slots of {pool_id}")
+            await expect(page.locator("#slots span")).to_have_text(ids)
+            await choose(page, ids[0], ids[1])
+            await press(page, "Reserve these slots")
+            await expect(page.locator("#message")).to_contain_text(f"Reserved 1 unit of {pool_id}")
+            assert await taken(service, pool_id) == dict.fromkeys(ids[:2], 1)
+        assert faults == []

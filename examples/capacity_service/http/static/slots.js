@@ -8,6 +8,7 @@ import { describeSlots, reserve } from "./reservations.js";
 
 const RESERVATION_SLOTS_MAX = 366;
 const BARS_MAX = 120;
+const SORTABLE = /^\D*(\d+\D*|\d\d?:\d\d.*|\d{4}\D.*)$/;
 
 const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
 const known = new Map(); // what the page has read about each pool in the table or the picker
@@ -19,10 +20,12 @@ let anchor = null; // the first end of a range that awaits its second one
 
 const rowOf = (id) => [...$("pools").children].find((row) => row.key === id);
 
-// Dates and numbers are sorted, in whatever order they were added. Names such as weekdays keep the pool's order.
+// Sorting finds the order of time only among ids that differ in nothing but one number, hh:mm, or a date with its year
+// first. Other ids, such as mon, 9am, aug-31 or 31.08.2030, keep the pool's order, or a range would take wrong slots.
 function inOrder(byId) {
   const ids = Object.keys(byId);
-  if (ids.every((id) => /\d/.test(id))) ids.sort(byNumbers);
+  const shapes = new Set(ids.map((id) => id.replace(/\d+/g, "#")));
+  if (shapes.size === 1 && ids.every((id) => SORTABLE.test(id))) ids.sort(byNumbers);
   return ids.map((id) => ({ id, ...byId[id] }));
 }
 
