@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import Counter
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
 
+from examples.capacity_service.entity import Pool
+from examples.capacity_service.events import Held, Reserved, Resized
 from tests.capacity_service.service import Client, serving, settings
 
 pytestmark = pytest.mark.slow
 
 # A schema cannot say that starts_at is before ends_at, that a token must be one of ours, or that
 # a key was used before. So 400 and 422 are allowed for what fits the schema; everything else is as by default.
-CONFIGURATION = """
+CONFIGURATION = f"""
+hooks = '{Path(__file__).with_name("schemathesis_hooks.py")}'
+
 [checks]
 positive_data_acceptance.expected-statuses = ["2xx", "400", "401", "403", "404", "409", "422", "429", "503", "504"]
 """
@@ -44,11 +50,23 @@ async def run(service: Client, directory: Path, *arguments: str) -> None:
     assert " passed" in output.decode()
 
 
+async def _event_types(service: Client, pool_id: str) -> Counter[type]:
+    """Count the events after the three that the test has caused itself."""
+    version = (await service.get(f"/rpc/pools/{pool_id}")).body["version"]
+    async with aclosing(service.node.system.events(Pool, pool_id, after=3)) as events:
+        return Counter([type((await anext(events)).event) for _ in range(3, version)])
+
+
 @pytest.mark.heavy
 @pytest.mark.verifies("P13")
 async def test_schemathesis_finds_nothing(service: Client, tmp_path: Path) -> None:
     await service.pool("p", 100)
+    await service.post("pools", {"pool_id": "hotel", "slots": {str(night): 10**9 for night in range(366)}})
+    for guest in ("ann", "bob"):
+        await service.reserve("hotel", reservation_id=guest, slots=["0"])
     await run(service, tmp_path, "--max-examples=40")
+    events = await _event_types(service, "hotel")
+    assert {Reserved, Held, Resized} <= set(events)
 
 
 @pytest.mark.long
