@@ -27,7 +27,8 @@ from bench.measure import interleaved, result
 from bench.tables.tables import Reserved, Stock
 from tests.support.postgres import PostgresServer, running_server
 
-CALLERS, COMMANDS = 64, 5_000
+CALLERS, COMMANDS = 64, 20_000
+REBUILT_EVENTS = 5_000
 FEW_ENTITIES, MANY_ENTITIES = 64, 1_000
 TABLES = 5
 ROUNDS = 3
@@ -77,8 +78,8 @@ class _Loads:
                 total_s += int(file.read().split()[0]) / 1e9
         return total_s
 
-    def _us_since(self, began_s: float) -> float:
-        return 1e6 * (self._cpu_s() - began_s) / COMMANDS
+    def _us_since(self, began_s: float, events: int) -> float:
+        return 1e6 * (self._cpu_s() - began_s) / events
 
     @asynccontextmanager
     async def _node(self) -> AsyncGenerator[tuple[ActorSystem, str]]:
@@ -106,7 +107,7 @@ class _Loads:
             began_s = self._cpu_s()
             await self._send(system, COMMANDS)
             await asyncio.gather(*(tables.caught_up(each, "*", deadline_s=60) for each in declared))
-            return self._us_since(began_s)
+            return self._us_since(began_s, COMMANDS)
 
     async def commands_and_upserts(self) -> float:
         names = [f"held{number}" for number in range(TABLES)]
@@ -114,22 +115,22 @@ class _Loads:
             began_s = self._cpu_s()
             await self._send(system, COMMANDS)
             await _upsert(db, names, [(str(number), COMMANDS // self._entities) for number in range(self._entities)])
-            return self._us_since(began_s)
+            return self._us_since(began_s, COMMANDS)
 
     async def rebuild(self) -> float:
         totals = Totals()
         async with self._node() as (system, url):
-            await self._send(system, COMMANDS - self._entities)
+            await self._send(system, REBUILT_EVENTS - self._entities)
             async with Projections(system, url, [totals]) as projections:
                 began_s = self._cpu_s()
                 await projections.caught_up(totals)
-                return self._us_since(began_s)
+                return self._us_since(began_s, REBUILT_EVENTS)
 
     async def upserts(self) -> float:
         async with self._node() as (_, url), _connection(url, ["total"]) as db:
             began_s = self._cpu_s()
-            await _upsert(db, ["total"], [(str(number % self._entities), 1) for number in range(COMMANDS)])
-            return self._us_since(began_s)
+            await _upsert(db, ["total"], [(str(number % self._entities), 1) for number in range(REBUILT_EVENTS)])
+            return self._us_since(began_s, REBUILT_EVENTS)
 
 
 @asynccontextmanager
