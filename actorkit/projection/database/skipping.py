@@ -9,6 +9,7 @@ A release registers its handlers when it opens its projections. From then on, ot
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final
 
@@ -37,9 +38,18 @@ class Skipping:
 
     def new_marks(self, records: Collection[Recorded], stored: Collection[str]) -> set[str]:
         """Returns the marks to store together with these consumed records."""
-        names = {_name_of(record) for record in self.unmarked(records, stored)}
-        for record in filter(self._wants, records):
-            names.update(self._unknown_fields(record))
+        # Every table does this for every record of the log, so it works by kind.
+        kinds: dict[tuple[str, str, int], list[Recorded]] = defaultdict(list)
+        for record in records:
+            kinds[record.stream.partition("/")[0], record.type, record.version].append(record)
+        names: set[str] = set()
+        for (type, event, version), some in kinds.items():
+            name = f"{type}/{event}"
+            # Upcasters read the other versions of a handled event.
+            if (name, version) in self._fields:
+                names.update(f"{name}.{field}" for field in _unknown_fields(some, self._fields[name, version]))
+            elif SKIPPED + name not in stored and any(self.unmarked(some, stored)):
+                names.add(name)
         return {SKIPPED + name for name in names}.difference(stored)
 
     def unmarked(self, records: Iterable[Recorded], stored: Collection[str]) -> Iterator[Recorded]:
@@ -51,19 +61,16 @@ class Skipping:
             if name not in stored and SKIPPED + name not in stored:
                 yield record
 
-    def _unknown_fields(self, record: Recorded) -> list[str]:
-        name = _name_of(record)
-        known = self._fields.get((name, record.version))
-        if known is None:
-            return []  # Upcasters read it.
+
+def _unknown_fields(records: Iterable[Recorded], known: frozenset[str]) -> Iterator[str]:
+    for record in records:
         try:
             fields = _FIELDS.decode(record.payload)
         except UNDECODABLE:
-            return []
-        if known.issuperset(fields):
-            return []
-        # A release that has added a field stores an empty value until the field is used.
-        return [f"{name}.{field}" for field in fields.keys() - known if bytes(fields[field]) not in _EMPTY]
+            continue
+        if not known.issuperset(fields):
+            # A release that has added a field stores an empty value until the field is used.
+            yield from (field for field in fields.keys() - known if bytes(fields[field]) not in _EMPTY)
 
 
 def _name_of(record: Recorded) -> str:
