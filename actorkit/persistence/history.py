@@ -17,16 +17,17 @@ from typing import Any, Final, Generic, TypeVar, cast
 import msgspec
 
 from actorkit._util.unix_time import from_unix_us
-from actorkit.errors import VersionNotReached
+from actorkit.errors import Rejected, VersionNotReached
 from actorkit.ids import PersistenceId
 from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
-from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.records import decode_metadata, decode_outcome
 from actorkit.persistence.recovering.recovery import Recovery, recover
 from actorkit.serialization import models, zones
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.serialization.untyped import restored
@@ -88,7 +89,7 @@ def actor_with(entity_type: EntityType, pid: PersistenceId, recovery: Recovery) 
 
 
 class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One event of an entity."""
+    """One event of an entity, or a command that it has rejected."""
 
     version: int
     """The event's number, and the entity's version after it."""
@@ -111,6 +112,8 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """The state after the event, or ``None`` if the entity's class is not available."""
     context: dict[str, str] = {}
     """The values that the caller attached with ``actorkit.context``."""
+    rejection: dict[str, Any] | None = None
+    """The ``code``, ``reason`` and ``details`` of a rejection. Its entry has no event and no state."""
 
 
 async def read_history(
@@ -121,13 +124,15 @@ async def read_history(
     after: int,
     limit: int | None = None,
     shown: Callable[[Any], Any] | None = None,
+    rejections: AsyncIterator[Recorded] | None = None,
 ) -> AsyncIterator[HistoryEntry]:
     """Yield up to ``limit`` of an entity's events after the version ``after``, each with the state that it led to.
 
     ``shown`` must return a copy of each state, because the next event changes the state in place. The default is
     ``plain``, which converts it to JSON types.
 
-    Of a ``StateActor``, only the latest record is yielded.
+    Of a ``StateActor``, only the latest record is yielded. ``rejections`` are yielded among the events, in the order of
+    the log, each with the version of the event before it.
 
     Raises ``EventError`` for an event that the class cannot apply, and ``JournalError`` if a read fails.
     """
@@ -144,12 +149,47 @@ async def read_history(
         else:
             recovery = await recover(store, entity_type, stream, page_events=_PAGE_EVENTS, max_sequence=after)
             state = recovery.state
+    rejected = None
+    if rejections is not None:
+        rejected = await anext(rejections, None)
+
+    async def rejected_before(position: int, version: int) -> AsyncIterator[HistoryEntry]:
+        nonlocal rejected
+        while rejections is not None and rejected is not None and rejected.position < position:
+            yield rejection_entry(rejected, version)
+            rejected = await anext(rejections, None)
+
     left = sys.maxsize if limit is None else limit
     while left and (page := await store.read_stream(stream, after=after, limit=min(left, _PAGE_EVENTS))):
         for record in page:
+            async for entry in rejected_before(record.position, record.sequence - 1):
+                yield entry
             yield _entry(await _with_key(store, record), entity_type, state, shown or plain)
         after = page[-1].sequence
         left -= len(page)
+    async for entry in rejected_before(sys.maxsize, after):
+        yield entry
+
+
+def rejection_in(record: Recorded) -> Rejected | None:
+    """Return the rejection that a record keeps under an idempotency key. ``journal verify`` reports a damaged one."""
+    if record.sequence or record.key is None or record.outcome is None:
+        return None
+    try:
+        outcome = decode_outcome(record.outcome)
+    except UNDECODABLE:
+        return None
+    return outcome.rejection()
+
+
+def rejection_entry(record: Recorded, version: int) -> HistoryEntry:
+    """Describe a record that has a rejection. The details include the attributes that its class has set."""
+    rejection = rejection_in(record)
+    assert rejection is not None
+    attributes = {name: value for name, value in vars(rejection).items() if name not in ("code", "reason", "details")}
+    shown = {"code": rejection.code, "reason": rejection.reason, "details": {**rejection.details, **attributes}}
+    entry = _entry(record, None, None, plain)
+    return msgspec.structs.replace(entry, version=version, rejection=plain(shown))
 
 
 async def _with_key(store: Store, record: Recorded) -> Recorded:

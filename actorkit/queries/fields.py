@@ -17,6 +17,8 @@ CHANGES_MAX: Final = 50
 STATE_MAX_BYTES: Final = 4 << 20
 """A larger state is not compared or converted whole, because the event loop would be blocked for too long."""
 _UNKNOWN_SIZE_BYTES: Final = 1 << 20
+_BYTES_PER_EVENT: Final = 4_096
+"""Comparing this much of a state costs about as much as printing an event."""
 
 
 class FieldChange(msgspec.Struct, frozen=True):
@@ -55,6 +57,36 @@ def size_of(state: Any) -> int:
         return len(encode_state(state))
     except ValueError:
         return _UNKNOWN_SIZE_BYTES
+
+
+class ChangeTracker:
+    """Follows a state through its events, at a cost that is linear in their number.
+
+    A comparison reads the whole state. So each event earns some bytes, and a comparison waits until they cover the
+    state. A small state is compared after each event, and a large one after several. From the version ``exact_from``
+    on, every state is compared.
+    """
+
+    def __init__(self, state: Any, *, exact_from: int) -> None:
+        self.state = plain(state)
+        self.deferred = 0
+        """The number of events since ``state``, which was compared last."""
+        self._exact_from = exact_from
+        self._size_bytes = size_of(state)
+        self._earned_bytes = STATE_MAX_BYTES
+
+    def advance(self, state: Any, version: int) -> list[Change] | None:
+        """Returns the changes since the last comparison, or ``None`` if a later call will include them."""
+        self._earned_bytes += _BYTES_PER_EVENT
+        if self._earned_bytes < self._size_bytes and version < self._exact_from:
+            self.deferred += 1
+            return None
+        self._size_bytes = size_of(state)
+        self._earned_bytes -= self._size_bytes
+        before = self.state
+        self.state = plain(state)
+        self.deferred = 0
+        return [*changes(before, self.state)]
 
 
 def _named(change: Change, before: Any, state: Any) -> FieldChange:

@@ -86,6 +86,9 @@ async def test_the_history_names_the_other_entities_and_their_versions(bank):
 
 async def test_each_event_has_the_transaction_in_json_and_only_a_callers_key(bank):
     events = [json.loads(line) for line in (await printed(bank.journal, "history", "purse/bob", "--json")).splitlines()]
+    declined = events.pop(5)
+    assert declined["key"] == "too much"
+    assert declined["rejection"]["code"] == "rejected"
     visitor = Visitor(bank.system)
     assert json.loads((await visitor.get("/entities/purse/bob")).html)["events"] == events
     assert [event.get("key") for event in events] == [None] * 5 + ["mine"]

@@ -15,7 +15,7 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.events import event_at
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
-from actorkit.persistence.history import plain
+from actorkit.persistence.history import HistoryEntry, plain, rejection_entry
 from actorkit.queries.entities import (
     Timeline,
     apply_record,
@@ -29,6 +29,7 @@ from actorkit.queries.entities import (
 )
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
+from actorkit.queries.rejections import rejections_between
 from actorkit.transactions.history import TransactionSummary
 from actorkit.transactions.shares import transaction_id
 from actorkit.workflow.storage.entity import RunEntity
@@ -38,6 +39,9 @@ _ROWS: Final = 50
 _EVENTS: Final = 20
 _LATER_EVENTS: Final = 2
 _PENDING_MAX: Final = 50
+_REJECTIONS_MAX: Final = 20
+_SEARCHED_CALLS: Final = 200
+"""A page looks for rejections among this many calls."""
 
 
 async def entities(page: Page) -> web.Response:
@@ -67,7 +71,7 @@ async def entity(page: Page) -> web.Response:
     # The last event of each transaction. A convoy's promise has several transactions.
     promised = list({transaction_id(record): record for record in promised if record.sequence > newest}.values())
     pending = [] if is_part else await pending_calls(store, name, limit=_PENDING_MAX)
-    if not newest and not pending and not promised and not is_part:
+    if not newest and not pending and not promised and not is_part and not (await _rejections(store, name, []))[0]:
         detail = "It never had any, retention has removed them, or a restore has lost them. Ids are case-sensitive."
         raise PageError(404, f"{name} has no events", detail)
     if version is not None and version > newest:
@@ -101,8 +105,13 @@ async def entity(page: Page) -> web.Response:
         return page.render("entity_state.html", **values)
     later = await store.read_stream(name, after=version, limit=_LATER_EVENTS)
     later_events = await timeline_events(later, entity_type)
+    earlier = await event_at(store, name, version - _EVENTS)
+    shown = await store.read_stream(name, after=max(version - _EVENTS, 0), limit=len(timeline.events))
+    rejections, has_more = await _rejections(store, name, shown, earlier, next(iter(later), None))
     return page.render(
         "entity.html",
+        rejections=rejections,
+        has_more=has_more,
         later=later_events,
         transactions=await transactions_of(store, name, timeline.events + later_events),
         promised=await timeline_events(promised, None),
@@ -111,6 +120,20 @@ async def entity(page: Page) -> web.Response:
         step=_EVENTS,
         **values,
     )
+
+
+async def _rejections(
+    store: Store, name: str, shown: list[Recorded], earlier: Recorded | None = None, later: Recorded | None = None
+) -> tuple[list[HistoryEntry], bool]:
+    """The rejections around the ``shown`` events, newest first, and whether there may be more."""
+    records, has_more = await rejections_between(store, name, earlier, later, calls_max=_SEARCHED_CALLS)
+    entries: list[HistoryEntry] = []
+    for record in reversed(records[-_REJECTIONS_MAX:]):
+        version = sum(each.position < record.position for each in shown)
+        if shown:
+            version += shown[0].sequence - 1
+        entries.append(rejection_entry(record, version))
+    return entries, has_more or len(records) > _REJECTIONS_MAX
 
 
 async def _keeps_only_its_state(store: Store, type: str, entity_type: EntityType | None) -> bool:
@@ -149,8 +172,11 @@ async def _latest_state(
     state = None
     if timeline.state is not None:
         state = _state_tree(page, name, None, timeline, path)
+    rejections, has_more = await _rejections(store, name, records)
     return page.render(
         "state_actor.html",
+        rejections=rejections,
+        has_more=has_more,
         pid=pid,
         name=name,
         asked=asked,
