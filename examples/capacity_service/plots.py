@@ -74,7 +74,8 @@ def main() -> None:
         node = subprocess.Popen(command, stderr=subprocess.DEVNULL)  # noqa: S603 - our own
         try:
             _wait(node)
-            subprocess.run([*service, "replay", "--url", f"http://{_HTTP}"], check=True)  # noqa: S603 - our own
+            command = [*service, "replay", "--url", f"http://{_HTTP}", "--branches", "1"]
+            subprocess.run(command, check=True)  # noqa: S603 - our own
             command = [*service, "analytics", "--once", "--journal", journal, "--parquet", f"{directory}/states"]
             command += ["--database", f"sqlite:///{directory}/analytics.db"]
             subprocess.run(command, check=True)  # noqa: S603 - our own

@@ -6,10 +6,10 @@ import asyncio
 import gzip
 import random
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from datetime import date, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import duckdb
 import pytest
@@ -17,12 +17,18 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections
-from examples.capacity_service.analytics import TABLES, PoolStates, export
+from examples.capacity_service.analytics import TABLES, PoolStates, SlotStates, export
 from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.plots import answers, draw
-from examples.capacity_service.replay.bookings import Recomputation, command_stream, parse_bookings, recompute
+from examples.capacity_service.replay.bookings import (
+    CapacityRule,
+    Command,
+    capacities_of,
+    command_stream,
+    parse_bookings,
+)
 from examples.capacity_service.replay.command import BOOKINGS_FILE
 from tests.support.postgres import PostgresServer
 
@@ -31,32 +37,45 @@ pytestmark = pytest.mark.slow
 CAPACITY = 12
 
 
-async def book(system: ActorSystem) -> Recomputation:
-    """The first bookings, as the replay sends them, and what has to come of them."""
-    with gzip.open(BOOKINGS_FILE, "rt") as lines:
-        stream = command_stream(parse_bookings(lines), limit=2_000)
-    expected = recompute(stream, dict.fromkeys({command.pool for command in stream}, CAPACITY))
-    for pool in expected.pools:
-        await system.get(Pool, pool).change(PoolChange(capacity=CAPACITY))
-    by_pool: dict[str, list[int]] = defaultdict(list)
-    for index, command in enumerate(stream):
-        by_pool[command.pool].append(index)
+class Sold(NamedTuple):
+    """The reserved units in each slot of each pool, and the number of grants and of releases."""
 
-    async def send(pool: str, indexes: list[int]) -> None:
+    reserved: dict[str, dict[str, int]]
+    writes: Counter[str]
+
+
+async def book(system: ActorSystem) -> Sold:
+    """Send the first bookings, each hotel's in their order, and count what is granted."""
+    with gzip.open(BOOKINGS_FILE, "rt") as lines:
+        stream = command_stream(parse_bookings(lines), branches=5, limit=2_000)
+    capacities = capacities_of(stream, CapacityRule(None, CAPACITY))
+    sold = Sold({pool: dict.fromkeys(slots, 0) for pool, slots in capacities.items()}, Counter())
+
+    def count(command: Command, units: int) -> None:
+        sold.writes[command.op] += 1
+        for night in command.nights:
+            sold.reserved[command.hotel][night] += units
+
+    async def send(pool: str) -> None:
         entity = system.get(Pool, pool)
-        for index in indexes:
-            booking, accepted = f"b{stream[index].booking}", expected.outcomes[index].accepted
-            if stream[index].op == "release":
-                if accepted:
+        await entity.change(PoolChange(slots=dict(capacities[pool])))
+        granted: set[str] = set()
+        for command in (each for each in stream if each.hotel == pool):
+            booking = f"b{command.booking}"
+            if command.op == "release":
+                if booking in granted:
                     await entity.release(booking, None)
-            elif accepted:
-                await entity.reserve(1, booking)
+                    count(command, -1)
+            elif all(sold.reserved[pool][night] < CAPACITY for night in command.nights):
+                await entity.reserve(1, booking, command.nights)
+                granted.add(booking)
+                count(command, 1)
             else:
                 with pytest.raises(InsufficientCapacity):
-                    await entity.reserve(1, booking)
+                    await entity.reserve(1, booking, command.nights)
 
-    await asyncio.gather(*(send(pool, indexes) for pool, indexes in by_pool.items()))
-    return expected
+    await asyncio.gather(*(send(pool) for pool in capacities))
+    return sold
 
 
 async def last_states(projections: Projections) -> dict[str, tuple[int, int]]:
@@ -92,9 +111,10 @@ async def test_table_rebuild_and_files_have_the_numbers_of_the_bookings(
             writer.kill()
             await writer.wait()
         expected = await booking
-        final = {pool: (figures.capacity, figures.reserved) for pool, figures in expected.pools.items()}
+        final = {pool: (CAPACITY * len(slots), sum(slots.values())) for pool, slots in expected.reserved.items()}
         async with Projections(journal, database, TABLES) as projections:
             await projections.caught_up(PoolStates)
+            await projections.caught_up(SlotStates)
             assert await last_states(projections) == final
             await export(projections, parquet)
             assert await export(projections, parquet) == []
@@ -103,22 +123,21 @@ async def test_table_rebuild_and_files_have_the_numbers_of_the_bookings(
             assert await last_states(anew) == final
     counts = "count(*), count(DISTINCT (pool, version)), sum(quantity), sum(CAST(quantity > 0 AS INTEGER))"
     found = duckdb.sql(f"SELECT {counts} FROM read_parquet('{parquet}/*/*.parquet')").fetchall()
-    accepted = sum(outcome.accepted is True for outcome in expected.outcomes)
-    reserved = sum(figures.reserved for figures in expected.pools.values())
-    rows = len(expected.pools) + accepted
-    assert found == [(rows, rows, reserved, (accepted + reserved) // 2)]
+    reserved = sum(reserved for _, reserved in final.values())
+    rows = len(final) + expected.writes.total()
+    assert found == [(rows, rows, reserved, expected.writes["reserve"])]
     assert_page(answers(parquet), expected, tmp_path)
 
 
-def assert_page(found: dict[str, Any], expected: Recomputation, tmp_path: Path) -> None:
+def assert_page(found: dict[str, Any], expected: Sold, tmp_path: Path) -> None:
     """The queries of the documentation give what follows from the bookings."""
     assert len(found) == 3
     sold: dict[tuple[str, date], list[int]] = defaultdict(lambda: [0, 0])
-    for pool, figures in expected.pools.items():
-        hotel, _, arrival = pool.partition("-")
-        month = sold[hotel, date.fromisoformat(arrival).replace(day=1)]
-        month[0] += figures.reserved
-        month[1] += figures.capacity
+    for hotel, slots in expected.reserved.items():
+        for night, reserved in slots.items():
+            month = sold[hotel, date.fromisoformat(night).replace(day=1)]
+            month[0] += reserved
+            month[1] += CAPACITY
     _, _, rows = found["analytics-sold.svg"]
     percents = {
         (hotel, month.date() if isinstance(month, datetime) else month): percent for hotel, month, percent in rows

@@ -331,12 +331,6 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         browser = await stack.enter_async_context(chromium())
         page, faults = await open_page(browser, re.search(r"Open (\S+)", terminal)[1])
         await expect(page.locator("#nodes .badge")).to_have_text(["up"] * 3)
-        slots = [f"2030-08-{day:02}" for day in range(1, 32)]
-        rpc = f"http://127.0.0.1:{port}/rpc"
-        await page.request.post(f"{rpc}/pools", data={"pool_id": "beach-hotel", "slots": dict.fromkeys(slots, 6)})
-        for first, nights in ((0, 9), (2, 14), (6, 3), (7, 7), (7, 2), (8, 12), (13, 4), (18, 7), (21, 2), (22, 7)):
-            await page.request.post(f"{rpc}/reserve", data={"pool_id": "beach-hotel", "slots": slots[first:][:nights]})
-        await expect(page.locator(".glance")).to_contain_text("1 sold out")
         command = shlex.split(await page.locator("#replay").inner_text())
         assert shlex.join(command) in terminal
         await start(*command[command.index("replay") :])
@@ -356,10 +350,8 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
 
         is_for_readme = "CONSOLE_SCREENSHOTS" in os.environ
         await more_sales(15_000 if is_for_readme else 100)
-        while "n1" not in await page.locator("#pools .owner").all_inner_texts():
-            first_row = await page.locator("#pools span.id").first.inner_text()
-            await press(page, "Next")
-            await expect(page.locator("#pools span.id").first).not_to_have_text(first_row)
+        await expect(page.locator("#pools .glance")).to_have_count(10)
+        await expect(page.locator("#pools .owner").get_by_text("n1").first).to_be_visible()
         os.kill(int(re.search(r"kill -9 (\d+) \(n1\)", terminal)[1]), signal.SIGKILL)
 
         await expect(page.locator("#nodes .badge")).to_have_text(["gone", "up", "up"])

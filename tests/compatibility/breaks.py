@@ -52,6 +52,7 @@ INTENDED = {
     "`WorkflowSettings.keys_by_arguments` is gone": [
         r"setting SystemSettings\.workflows\.keys_by_arguments: is gone",
     ],
+    "`--pools` is gone": [r"cli capacity_service replay --pools: is gone"],
     "`newest_first` is gone": [_parameters(r"ActorSystem\.runs|RunListing", "newest_first")],
     "`actorkit.actor.Reason.MAILBOX_FULL` is gone": [_gone(r"Reason\.MAILBOX_FULL")],
     "`actorkit runs --older` is gone": [r"cli actorkit runs --older: is gone"],

@@ -75,16 +75,16 @@ class Nemesis:
 
     def _all_pools(self) -> Iterator[tuple[str, int, list[Command]]]:
         """Pools with what happened to them, each in its order; again and again, as other pools."""
-        stream = command_stream(real_bookings())
+        stream = command_stream(each._replace(nights=1) for each in real_bookings())
         peaks = peak_demand(stream)
-        by_pool: dict[str, list[Command]] = {}
+        by_arrival: dict[tuple[str, str], list[Command]] = {}
         for command in stream:
-            by_pool.setdefault(command.pool, []).append(command)
+            by_arrival.setdefault((command.hotel, command.nights[0]), []).append(command)
         round_number = 0
         while True:
             round_number += 1
-            for pool, commands in by_pool.items():
-                yield f"r{round_number}-{pool}", max(1, peaks[pool] * 4 // 5), commands
+            for (hotel, day), commands in by_arrival.items():
+                yield f"r{round_number}-{hotel}-{day}", max(1, peaks[hotel, day] * 4 // 5), commands
 
     async def book(self, caller: Caller) -> None:
         """One pool after the other, until the end; the pool that is being booked then is not finished."""

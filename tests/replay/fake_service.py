@@ -11,6 +11,8 @@ from aiohttp import web
 Handler = Callable[[dict[str, Any]], dict[str, Any]]
 Fault = Callable[[int, str], str | None]
 """Of a request's number and path: "refuse" (503), "unknown" (504 after acting), "cut" (no answer, after acting)."""
+Lie = Callable[[str, dict[str, Any]], dict[str, Any]]
+"""Of a request's path and the right answer: the members to replace in it."""
 
 
 class Problem(Exception):
@@ -19,10 +21,25 @@ class Problem(Exception):
         self.body = {"type": f"https://example.org/problems/{name}", "detail": name, "retryable": retryable, **details}
 
 
+class Pool:
+    def __init__(self, capacities: dict[str, int]) -> None:
+        self.capacities = capacities
+        self.free = dict(capacities)
+        self.stays: dict[str, list[str]] = {}
+        self.version = 1
+
+    def add(self, slots: list[str], units: int) -> dict[str, Any]:
+        self.version += 1
+        for slot in slots:
+            self.free[slot] += units
+        return {"remaining": max(0, min(self.free[slot] for slot in slots)), "version": self.version}
+
+
 class FakeService:
-    def __init__(self, *, fault: Fault = lambda number, path: None, oversells_by: int = 0) -> None:
-        self.capacities: dict[str, int] = {}
-        self.held: dict[str, dict[str, int]] = {}
+    def __init__(
+        self, *, fault: Fault = lambda number, path: None, oversells_by: int = 0, lie: Lie = lambda path, answer: {}
+    ) -> None:
+        self.pools: dict[str, Pool] = {}
         self.availability_asked = asyncio.Event()
         self.not_shown: set[str] = set()
         """Pools of which the read model shows nothing."""
@@ -30,6 +47,7 @@ class FakeService:
         self.acted = 0
         self._answers: dict[tuple[str, str, str], tuple[int, dict[str, Any]]] = {}
         self._fault = fault
+        self._lie = lie
         self._oversells_by = oversells_by
 
     def app(self) -> web.Application:
@@ -61,37 +79,45 @@ class FakeService:
             if fault == "cut":
                 assert request.transport is not None
                 request.transport.close()
-            return _answer(*self._answers[place])
+            status, answer = self._answers[place]
+            return _answer(status, answer | self._lie(request.path, answer))
 
         return handle
 
     def _create(self, body: dict[str, Any]) -> dict[str, Any]:
-        self.capacities[body["pool_id"]] = body["capacity"]
-        self.held.setdefault(body["pool_id"], {})
+        self.pools.setdefault(body["pool_id"], Pool(body["slots"]))
         return self._figures(body["pool_id"])
 
     def _reserve(self, body: dict[str, Any]) -> dict[str, Any]:
-        pool_id, held = body["pool_id"], self.held[body["pool_id"]]
-        remaining = self.capacities[pool_id] - len(held)
-        if remaining + self._oversells_by < 1:
-            raise Problem(409, "insufficient-capacity", remaining=remaining, requested=1)
-        held[body["reservation_id"]] = 1
-        full_id = f"{pool_id}~{body['reservation_id']}"
-        return {"reservation_id": full_id, "pool_id": pool_id, "quantity": 1, "remaining": remaining - 1, "version": 1}
+        pool = self.pools[body["pool_id"]]
+        for slot in body["slots"]:
+            if pool.free[slot] + self._oversells_by < 1:
+                raise Problem(409, "insufficient-capacity", remaining=0, slot=slot, version=pool.version)
+        pool.stays[body["reservation_id"]] = body["slots"]
+        full_id = f"{body['pool_id']}~{body['reservation_id']}"
+        return {"reservation_id": full_id, "slots": body["slots"], **pool.add(body["slots"], -1)}
 
     def _release(self, body: dict[str, Any]) -> dict[str, Any]:
         pool_id, _, part = body["reservation_id"].partition("~")
-        released = self.held[pool_id].pop(part, 0)
-        return {"released": released, "held": 0, "remaining": self._figures(pool_id)["remaining"], "version": 1}
+        pool = self.pools[pool_id]
+        return {"released": 1, **pool.add(pool.stays.pop(part), 1)}
 
     def _figures(self, pool_id: str) -> dict[str, Any]:
-        capacity, reserved = self.capacities[pool_id], len(self.held[pool_id])
-        return {"pool_id": pool_id, "capacity": capacity, "reserved": reserved, "remaining": capacity - reserved}
+        pool = self.pools[pool_id]
+        return {
+            "pool_id": pool_id,
+            "capacity": sum(pool.capacities.values()),
+            "remaining": sum(pool.free.values()),
+            "version": pool.version,
+            "slots": {slot: {"capacity": pool.capacities[slot], "remaining": free} for slot, free in pool.free.items()},
+        }
 
     async def _availability(self, request: web.Request) -> web.StreamResponse:
         wanted = (await request.json())["pool_ids"]
         self.availability_asked.set()
-        return _answer(200, {"pools": [self._figures(pool) for pool in wanted if pool not in self.not_shown]})
+        pools = [self._figures(pool) for pool in wanted if pool not in self.not_shown]
+        shown = [pool | self._lie(request.path, pool) for pool in pools]
+        return _answer(200, {"pools": shown, "as_of": {"oldest_source_ms": 0}})
 
     async def _get(self, request: web.Request) -> web.Response:
         return _answer(200, self._figures(request.match_info["pool_id"]))

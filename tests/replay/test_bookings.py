@@ -1,4 +1,4 @@
-"""The stream of commands, and what one thread makes of it."""
+"""The stream of commands, and the pools that it needs."""
 
 from __future__ import annotations
 
@@ -7,16 +7,15 @@ from datetime import date
 import pytest
 
 from examples.capacity_service.data.compact import compacted
+from examples.capacity_service.domain import SLOTS_MAX, SLOTS_TAKEN_MAX
 from examples.capacity_service.replay.bookings import (
     Booking,
     CapacityRule,
     Command,
-    Outcome,
-    PoolFigures,
-    PoolsBy,
+    Item,
+    capacities_of,
     command_stream,
     peak_demand,
-    recompute,
 )
 from tests.replay.real_bookings import real_bookings
 
@@ -42,12 +41,15 @@ def test_the_real_stream_has_every_booking_once_and_in_the_order_of_time() -> No
     assert stream == sorted(stream)
     assert sum(command.op == "reserve" for command in stream) == 119_390
     assert len({(command.op, command.booking) for command in stream}) == len(stream)
-    assert sum(peak_demand(stream).values()) < 119_390
+    assert max(len(command.nights) for command in stream) == 69 <= SLOTS_TAKEN_MAX
+    pools = capacities_of(stream, CapacityRule.parse("0.8"))
+    assert list(pools) == ["city", "resort"]
+    assert all(len(slots) <= SLOTS_MAX for slots in pools.values())
 
 
 def test_a_booking_is_made_on_the_arrival_minus_its_lead_and_released_on_its_day() -> None:
     reserved, released = command_stream([booking(1, released=date(2016, 5, 8))])
-    assert (reserved.op, reserved.pool) == ("reserve", "city-2016-05-10")
+    assert reserved.op == "reserve"
     assert released.op == "release"
     day = (date(2016, 5, 7) - date(1970, 1, 1)).days
     assert reserved.at_us // DAY_US == day
@@ -68,10 +70,20 @@ def test_the_seed_decides_the_times_and_nothing_else_does() -> None:
     assert command_stream(bookings, seed=1) != command_stream(bookings, seed=2)
 
 
-def test_by_night_a_booking_takes_a_unit_of_each_of_its_nights() -> None:
-    stream = command_stream([booking(1, nights=2)], by=PoolsBy.NIGHT)
-    assert [command.pool for command in stream] == ["city-2016-05-10", "city-2016-05-11"]
-    assert len({command.at_us for command in stream}) == 1
+def test_a_stay_takes_a_slot_or_a_pool_for_each_of_its_nights() -> None:
+    [stay] = command_stream([booking(1, nights=2)])
+    assert stay.items(atomic=False) == [Item("city", ("2016-05-10", "2016-05-11"))]
+    assert [item.pool for item in stay.items(atomic=True)] == ["city-2016-05-10", "city-2016-05-11"]
+
+
+def test_a_booking_of_no_nights_takes_the_room_of_its_day() -> None:
+    [stay] = command_stream([booking(1, nights=0)])
+    assert stay.nights == ("2016-05-10",)
+
+
+def test_the_bookings_are_dealt_out_to_the_branches_with_their_releases() -> None:
+    stream = command_stream([booking(number, released=date(2016, 5, 9)) for number in range(3)], branches=2)
+    assert {(command.booking, command.hotel) for command in stream} == {(0, "city-1"), (1, "city-2"), (2, "city-1")}
 
 
 def test_a_limit_takes_the_bookings_that_were_made_first_with_their_releases() -> None:
@@ -79,28 +91,14 @@ def test_a_limit_takes_the_bookings_that_were_made_first_with_their_releases() -
     assert [command.key for command in command_stream([late, early], limit=1)] == ["reserve-2", "release-2"]
 
 
-def test_the_recomputation_rejects_what_does_not_fit_and_skips_the_release_of_a_rejected_one() -> None:
-    stream = [
-        Command(1, 1, "reserve", "p"),
-        Command(2, 2, "reserve", "p"),
-        Command(3, 2, "release", "p"),
-        Command(4, 1, "release", "p"),
-        Command(5, 3, "reserve", "p"),
-    ]
-    result = recompute(stream, {"p": 1})
-    assert result.outcomes == [
-        Outcome(True, 0),
-        Outcome(False, 0),
-        Outcome(None, 0),
-        Outcome(True, 1),
-        Outcome(True, 0),
-    ]
-    assert result.pools == {"p": PoolFigures(1, 1, 0)}
-
-
 def test_peak_demand_is_what_is_held_at_the_same_time() -> None:
-    stream = [Command(1, 1, "reserve", "p"), Command(2, 1, "release", "p"), Command(3, 2, "reserve", "p")]
-    assert peak_demand(stream) == {"p": 1}
+    stream = [
+        Command(1, 1, "reserve", "inn", ("fri", "sat")),
+        Command(2, 2, "reserve", "inn", ("sat",)),
+        Command(3, 1, "release", "inn", ("fri", "sat")),
+        Command(4, 3, "reserve", "inn", ("fri",)),
+    ]
+    assert peak_demand(stream) == {("inn", "fri"): 1, ("inn", "sat"): 2}
 
 
 @pytest.mark.parametrize(("text", "capacity"), [("0.8", 8), ("0.01", 1), ("1.0", 10), ("3", 3), ("0", 0)])

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import io
 import re
-from collections.abc import AsyncIterator
+import socket
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from datetime import date, timedelta
+from itertools import combinations
+from typing import Any
 
 import msgspec
 import pytest
@@ -19,15 +22,16 @@ from examples.capacity_service.replay import client as replay_client
 from examples.capacity_service.replay import driver as replay_driver
 from examples.capacity_service.replay.bookings import (
     Booking,
+    CapacityRule,
     Command,
-    Recomputation,
+    capacities_of,
     command_stream,
-    peak_demand,
-    recompute,
 )
 from examples.capacity_service.replay.client import GaveUp, ServiceClient
 from examples.capacity_service.replay.command import replay
-from examples.capacity_service.replay.driver import Driver
+from examples.capacity_service.replay.driver import Driver, Figures
+from examples.capacity_service.replay.history import Histories
+from examples.capacity_service.replay.reads import Reads
 from tests.replay.fake_service import FakeService
 
 pytestmark = pytest.mark.thorough
@@ -35,22 +39,21 @@ pytestmark = pytest.mark.thorough
 ARRIVAL = date(2016, 5, 10)
 
 
-def some_bookings() -> tuple[list[Command], Recomputation]:
-    """300 bookings of ten pools that sell 0.7 of their demand; every third is cancelled."""
+def some_bookings() -> tuple[list[Command], Histories]:
+    """300 stays in two hotels that sell 0.7 of their demand; every third is cancelled."""
     bookings = [
         Booking(
             number,
             "city",
             ARRIVAL + timedelta(days=number % 10),
             number % 30,
-            1,
+            number % 4,
             ARRIVAL + timedelta(days=number % 10 - number % 30 // 2) if number % 3 == 0 else None,
         )
         for number in range(1, 301)
     ]
-    stream = command_stream(bookings)
-    capacities = {pool: int(peak * 0.7) for pool, peak in peak_demand(stream).items()}
-    return stream, recompute(stream, capacities)
+    stream = command_stream(bookings, branches=2)
+    return stream, Histories(capacities_of(stream, CapacityRule.parse("0.7")))
 
 
 @asynccontextmanager
@@ -66,14 +69,24 @@ async def serving(service: FakeService) -> AsyncIterator[str]:
 
 
 async def replayed(service: FakeService, report: io.BytesIO | None = None) -> tuple[Driver, ServiceClient]:
-    stream, expected = some_bookings()
+    stream, histories = some_bookings()
     async with serving(service) as url, ServiceClient([url], connections=16, patience_s=20) as client:
-        driver = Driver(client, stream, expected, concurrency=16, report=report)
+        figures = Figures()
+        reads = Reads(client, [url], histories, per_command=1, differs=figures.differs)
+        driver = Driver(client, stream, histories, concurrency=16, report=report, reads=reads, figures=figures)
         await driver.create_pools(key="create")
         await driver.drive()
         await driver.compare_pools()
         assert await driver.compare_availability(url)
     return driver, client
+
+
+@pytest.fixture
+def gone() -> Iterator[str]:
+    """The URL of a port that refuses connections, and that no other process can take."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{held.getsockname()[1]}"
 
 
 @pytest.fixture(autouse=True)
@@ -85,14 +98,14 @@ def _no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_a_right_service_shows_no_difference() -> None:
-    stream, expected = some_bookings()
+    stream, _ = some_bookings()
     report = io.BytesIO()
     driver, client = await replayed(FakeService(), report)
     figures = driver.figures
     assert figures.differences == []
     assert figures.done == len(stream)
-    assert figures.rejected == sum(outcome.accepted is False for outcome in expected.outcomes) > 0
-    assert figures.not_sent == sum(outcome.accepted is None for outcome in expected.outcomes) > 0
+    assert figures.rejected > 0
+    assert figures.not_sent == len(stream) - figures.sent > 0
     assert client.retries == 0
     lines = [msgspec.json.decode(line) for line in report.getvalue().splitlines()]
     assert len(lines) == figures.sent
@@ -101,18 +114,18 @@ async def test_a_right_service_shows_no_difference() -> None:
     assert {line["reservation_id"] for line in lines if line["outcome"] == "released"} < reserved
 
 
-async def test_each_pools_commands_arrive_in_their_order() -> None:
-    stream, _ = some_bookings()
+async def test_stays_race_for_a_night_and_only_the_steps_of_one_booking_wait_for_each_other() -> None:
     report = io.BytesIO()
     await replayed(FakeService(), report)
-    order = {(command.op, command.booking): index for index, command in enumerate(stream)}
-    seen: dict[str, list[int]] = {}
-    ends: dict[str, float] = {}
-    for line in map(msgspec.json.decode, report.getvalue().splitlines()):
-        assert line["start"] >= ends.get(line["pool_id"], 0.0), "one command of a pool at a time"
-        ends[line["pool_id"]] = line["end"]
-        seen.setdefault(line["pool_id"], []).append(order[line["op"], line["booking"]])
-    assert all(indexes == sorted(indexes) for indexes in seen.values())
+    lines = [msgspec.json.decode(line) for line in report.getvalue().splitlines()]
+    racing = [
+        (one, other)
+        for one, other in combinations(lines, 2)
+        if one["start"] < other["end"] and other["start"] < one["end"]
+    ]
+    assert all(one["booking"] != other["booking"] for one, other in racing)
+    assert any(one["pool_id"] == other["pool_id"] and one["slots"] == other["slots"] for one, other in racing)
+    assert max(sum(other["start"] <= one["start"] < other["end"] for other in lines) for one in lines) == 16
 
 
 async def test_refusals_unknown_outcomes_and_cut_connections_are_retried_and_act_once() -> None:
@@ -121,36 +134,64 @@ async def test_refusals_unknown_outcomes_and_cut_connections_are_retried_and_act
     driver, client = await replayed(service)
     assert driver.figures.differences == []
     assert client.retries > 50
-    assert service.acted == driver.figures.sent + 10, "ten pools were created, and every command acted once"
+    assert service.acted == driver.figures.sent + 2, "two pools were created, and every command acted once"
 
 
 async def test_a_service_that_oversells_is_found_out() -> None:
     driver, _ = await replayed(FakeService(oversells_by=1))
-    assert driver.figures.differing > 0
-    assert any("pool " in difference for difference in driver.figures.differences) or driver.figures.differing > 20
+    assert "oversold by 1" in driver.figures.differences[0]
 
 
-async def test_a_service_that_forgets_is_found_out() -> None:
-    stream, expected = some_bookings()
+@pytest.mark.parametrize(
+    ("path", "member", "wrong", "cause"),
+    [
+        ("/rpc/reserve", "slots", {"remaining": 999}, "the earlier answers leave"),
+        ("/rpc/reserve", "slots", {"slots": ["2016-01-01"]}, "other nights"),
+        ("/rpc/reserve", "slots", {"version": "x"}, "$.version"),
+        ("/rpc/reserve", "slot", {"slot": "2016-01-01"}, "no night of the stay"),
+        ("/rpc/reserve", "slot", {"version": 1}, "was sent after version"),
+        ("/rpc/reserve", "slot", {"type": "pool-closed"}, "only a full night"),
+        ("/rpc/release", "released", {"released": 0}, "has one room"),
+        ("/rpc/release", "released", {"remaining": 999}, "the earlier answers leave"),
+        ("/rpc/availability", "slots", {"remaining": 999}, "a view shows 999"),
+    ],
+)
+async def test_a_single_wrong_answer_is_found_out(path: str, member: str, wrong: dict[str, Any], cause: str) -> None:
+    lies = [wrong]
+
+    def lie(asked: str, answer: dict[str, Any]) -> dict[str, Any]:
+        if lies and asked == path and member in answer and answer["version"] > 30:
+            return lies.pop()
+        return {}
+
+    driver, _ = await replayed(FakeService(lie=lie))
+    assert cause in driver.figures.differences[0]
+
+
+@pytest.mark.parametrize(("units", "cause"), [(1, "remaining of 2016-05-12"), (0, "version")])
+async def test_a_write_that_no_answer_has_reported_is_found_out(units: int, cause: str) -> None:
+    stream, histories = some_bookings()
     service = FakeService()
     async with serving(service) as url, ServiceClient([url], connections=4, patience_s=5) as client:
-        driver = Driver(client, stream, expected, concurrency=4)
+        driver = Driver(client, stream, histories, concurrency=4)
         await driver.create_pools(key="create")
         await driver.drive()
-        pool = next(pool for pool, held in service.held.items() if held)
-        service.held[pool].popitem()
+        service.pools["city-2"].add(["2016-05-12"], units)
         await driver.compare_pools()
-    assert [difference.split()[1] for difference in driver.figures.differences] == [f"{pool}:"]
+    [difference] = driver.figures.differences
+    assert difference.startswith("pool city-2:")
+    assert cause in difference
 
 
 async def test_a_read_model_that_lags_is_waited_for_and_one_that_lacks_a_pool_is_found_out() -> None:
-    stream, expected = some_bookings()
+    stream, histories = some_bookings()
     service = FakeService()
     async with serving(service) as url, ServiceClient([url], connections=4, patience_s=5) as client:
-        driver = Driver(client, stream, expected, concurrency=4)
+        driver = Driver(client, stream, histories, concurrency=4)
         await driver.create_pools(key="create")
         await driver.drive()
-        late, never = list(service.held)[:2]
+        await driver.compare_pools()
+        late, never = service.pools
         service.not_shown = {late, never}
         comparing = asyncio.create_task(driver.compare_availability(url))
         await service.availability_asked.wait()
@@ -160,11 +201,11 @@ async def test_a_read_model_that_lags_is_waited_for_and_one_that_lacks_a_pool_is
     assert difference.startswith(f"pool {never}: availability at {url} shows nothing")
 
 
-async def test_a_node_that_has_gone_is_not_asked_what_is_available() -> None:
-    stream, expected = some_bookings()
-    async with ServiceClient(["http://127.0.0.1:1"], connections=1, patience_s=5) as client:
-        driver = Driver(client, stream, expected, concurrency=1)
-        assert not await driver.compare_availability("http://127.0.0.1:1")
+async def test_a_node_that_has_gone_is_not_asked_what_is_available(gone: str) -> None:
+    stream, histories = some_bookings()
+    async with ServiceClient([gone], connections=1, patience_s=5) as client:
+        driver = Driver(client, stream, histories, concurrency=1)
+        assert not await driver.compare_availability(gone)
     assert driver.figures.differences == []
 
 
@@ -172,7 +213,8 @@ async def test_a_node_that_has_gone_is_not_asked_what_is_available() -> None:
 async def test_the_command_asks_every_node_that_it_is_given() -> None:
     one, other = FakeService(), FakeService()
     # Two nodes of one service.
-    other.capacities, other.held, other._answers = one.capacities, one.held, one._answers
+    other.pools = one.pools
+    other._answers = one._answers
     async with serving(one) as first, serving(other) as second:
         arguments = ["--url", f"{first}, {second}/", "--url", first, "--limit", "100"]
         result = await asyncio.to_thread(CliRunner().invoke, replay, arguments)
@@ -198,7 +240,7 @@ async def test_a_retry_goes_to_the_other_of_two_nodes() -> None:
         serving(FakeService()) as up,
         ServiceClient([down, up], connections=1, patience_s=20) as client,
     ):
-        answers = [await client.post("/rpc/pools", {"pool_id": "p", "capacity": 1}, key="k") for _ in range(2)]
+        answers = [await client.post("/rpc/pools", {"pool_id": "p", "slots": {}}, key="k") for _ in range(2)]
     assert [(answer.status, answer.attempts) for answer in answers] == [(200, 2), (200, 1)]
 
 
@@ -210,22 +252,22 @@ async def test_without_budget_a_retry_takes_the_longest_pause(monkeypatch: pytes
         serving(FakeService(fault=lambda number, path: next(faults))) as url,
         ServiceClient([url], connections=1, patience_s=30) as client,
     ):
-        assert (await client.post("/rpc/pools", {"pool_id": "p", "capacity": 1}, key="a")).ok
+        assert (await client.post("/rpc/pools", {"pool_id": "p", "slots": {}}, key="a")).ok
         # The answer has earned one retry. The pause before a second one would exceed the patience.
         with pytest.raises(GaveUp):
-            await client.post("/rpc/pools", {"pool_id": "q", "capacity": 1}, key="b")
+            await client.post("/rpc/pools", {"pool_id": "q", "slots": {}}, key="b")
     assert list(faults) == []
 
 
-async def test_patience_ends() -> None:
-    async with ServiceClient(["http://127.0.0.1:1"], connections=1, patience_s=0.01) as client:
+async def test_patience_ends(gone: str) -> None:
+    async with ServiceClient([gone], connections=1, patience_s=0.01) as client:
         with pytest.raises(GaveUp, match=r"0\.01 s"):
             await client.get("/rpc/pools/p")
 
 
 @pytest.mark.slow
-def test_the_command_says_in_one_line_that_nobody_answers() -> None:
-    result = CliRunner().invoke(replay, ["--url", "http://127.0.0.1:1", "--limit", "1", "--patience", "1"])
+def test_the_command_says_in_one_line_that_nobody_answers(gone: str) -> None:
+    result = CliRunner().invoke(replay, ["--url", gone, "--limit", "1", "--patience", "1"])
     assert result.exit_code == 1
     assert re.search("POST /rpc/pools: .* 1 s", result.output.splitlines()[-1])
 

@@ -24,15 +24,16 @@ import msgspec
 import pytest
 
 from examples.capacity_service.replay.bookings import (
+    CapacityRule,
     Command,
-    PoolsBy,
-    Recomputation,
+    capacities_of,
     command_stream,
-    peak_demand,
-    recompute,
+    with_holds,
 )
 from examples.capacity_service.replay.client import ServiceClient
+from examples.capacity_service.replay.command import BRANCHES
 from examples.capacity_service.replay.driver import Driver, Figures
+from examples.capacity_service.replay.history import Histories
 from examples.capacity_service.replay.reads import Reads
 from tests.processes.nodes import Nodes, processes
 from tests.processes.ports import free_port
@@ -47,6 +48,7 @@ NODES = int(os.environ.get("REPLAY_NODES", "3"))
 READS = int(os.environ.get("REPLAY_READS", "1"))
 SEED = int(os.environ.get("REPLAY_SEED", "1"))
 CONCURRENCY = 32
+CAPACITY = CapacityRule.parse("0.8")
 STAYS = int(os.environ.get("REPLAY_STAYS", "600"))
 
 
@@ -110,9 +112,9 @@ async def running(node: Node) -> AsyncIterator[Node]:
             await node.kill()
 
 
-def some_bookings() -> tuple[list[Command], Recomputation]:
-    stream = command_stream(real_bookings(), limit=BOOKINGS)
-    return stream, recompute(stream, {pool: max(1, peak * 4 // 5) for pool, peak in peak_demand(stream).items()})
+def some_bookings() -> tuple[list[Command], Histories]:
+    stream = command_stream(real_bookings(), branches=BRANCHES, limit=BOOKINGS)
+    return stream, Histories(capacities_of(stream, CAPACITY))
 
 
 def report_with_kills(stream: list[Command]) -> KillingReport:
@@ -177,13 +179,13 @@ def assert_all_as_recomputed(driver: Driver, stream: list[Command], report: Kill
 )
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_node_that_is_killed_on_the_way_has_every_acknowledged_command_once(tmp_path: Path) -> None:
-    stream, expected = some_bookings()
+    stream, histories = some_bookings()
     print(f"REPLAY_SEED={SEED}")
     report = report_with_kills(stream)
     node = Node(tmp_path / "capacity.db")
     async with running(node):
         async with ServiceClient([f"http://{node.address}"], connections=CONCURRENCY, patience_s=60) as client:
-            driver = Driver(client, stream, expected, concurrency=CONCURRENCY, report=report)
+            driver = Driver(client, stream, histories, concurrency=CONCURRENCY, report=report)
             await driver.create_pools(key="create")
             killing = asyncio.create_task(kill_and_restart(node, report))
             await driver.drive()
@@ -199,7 +201,7 @@ async def test_a_node_that_is_killed_on_the_way_has_every_acknowledged_command_o
 @pytest.mark.verifies("P3", "repeated `kill -9` under load")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_cluster_whose_nodes_are_killed_on_the_way_has_every_acknowledged_command_once(tmp_path: Path) -> None:
-    stream, expected = some_bookings()
+    stream, histories = some_bookings()
     print(f"REPLAY_SEED={SEED}")
     report = report_with_kills(stream)
     async with processes(tmp_path, [f"n{number}" for number in range(1, NODES + 1)], shards=64) as nodes:
@@ -207,9 +209,9 @@ async def test_a_cluster_whose_nodes_are_killed_on_the_way_has_every_acknowledge
         urls = [node.url for node in nodes.all]
         async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:
             figures = Figures()
-            reads = Reads(client, urls, per_command=READS, differs=figures.differs)
+            reads = Reads(client, urls, histories, per_command=READS, differs=figures.differs)
             driver = Driver(
-                client, stream, expected, concurrency=CONCURRENCY, report=report, reads=reads, figures=figures
+                client, stream, histories, concurrency=CONCURRENCY, report=report, reads=reads, figures=figures
             )
             await driver.create_pools(key="create")
             killing = asyncio.create_task(kill_and_restart_one_of(nodes, report))
@@ -241,13 +243,13 @@ async def restart_each_and_kill_one(nodes: Nodes, report: KillingReport) -> None
 @pytest.mark.verifies("P3", "P7", "P8")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_cluster_has_every_command_once_after_a_rolling_restart_and_a_kill(tmp_path: Path) -> None:
-    stream, expected = some_bookings()
+    stream, histories = some_bookings()
     report = KillingReport([len(stream) * sixths // 6 for sixths in range(1, 5)])
     async with processes(tmp_path, ["n1", "n2", "n3"], shards=64) as nodes:
         await nodes.start_all()
         urls = [node.url for node in nodes.all]
         async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:
-            driver = Driver(client, stream, expected, concurrency=CONCURRENCY, report=report)
+            driver = Driver(client, stream, histories, concurrency=CONCURRENCY, report=report)
             await driver.create_pools(key="create")
             await asyncio.gather(driver.drive(), restart_each_and_kill_one(nodes, report))
             await driver.compare_pools()
@@ -258,19 +260,25 @@ async def test_a_cluster_has_every_command_once_after_a_rolling_restart_and_a_ki
 
 
 @pytest.mark.cpu_max_s(20)
-@pytest.mark.verifies("P24")
+@pytest.mark.verifies("P3", "P24")
+@pytest.mark.heavy_cases("holds")
+@pytest.mark.parametrize("shape", ["slots", "holds", "atomic"])
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
-async def test_a_cluster_has_every_stay_whole_and_once_after_a_kill(tmp_path: Path) -> None:
-    """The replay with ``--atomic``, in which each stay is one transaction."""
-    stream = command_stream(real_bookings(), by=PoolsBy.NIGHT, limit=STAYS)
-    capacities = {pool: max(1, peak * 4 // 5) for pool, peak in peak_demand(stream).items()}
-    expected = recompute(stream, capacities, atomic=True)
+async def test_a_cluster_has_every_stay_whole_and_once_after_a_kill(shape: str, tmp_path: Path) -> None:
+    atomic = shape == "atomic"
+    branches = BRANCHES
+    if atomic:
+        branches = 1
+    stream = command_stream(real_bookings(), branches=branches, limit=STAYS)
+    if shape == "holds":
+        stream = with_holds(stream, abandoned=0.2)
+    histories = Histories(capacities_of(stream, CAPACITY, atomic=atomic))
     report = KillingReport([len(stream) // 3])
     async with processes(tmp_path, ["n1", "n2", "n3"], shards=64) as nodes:
         await nodes.start_all()
         urls = [node.url for node in nodes.all]
         async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:
-            driver = Driver(client, stream, expected, concurrency=CONCURRENCY, report=report, atomic=True)
+            driver = Driver(client, stream, histories, concurrency=CONCURRENCY, report=report, atomic=atomic)
             await driver.create_pools(key="create")
             await asyncio.gather(driver.drive(), kill_and_restart_one_of(nodes, report))
             await driver.compare_pools()

@@ -10,9 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from examples.capacity_service.replay import command as replay_module
-from examples.capacity_service.replay.bookings import Command, PoolsBy, command_stream, recompute, with_holds
+from examples.capacity_service.replay.bookings import Command, command_stream, with_holds
 from examples.capacity_service.replay.client import Response, ServiceClient
 from examples.capacity_service.replay.driver import Driver
+from examples.capacity_service.replay.history import Histories
 from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
 from tests.capacity_service.service import serving, settings
 from tests.processes.nodes import processes
@@ -27,29 +28,26 @@ def arrivals():
 
 
 def test_a_booking_that_is_cancelled_during_its_checkout_is_confirmed_first():
-    stream = with_holds([Command(1, 1, "reserve", "a"), Command(2, 1, "release", "a")], abandoned=0)
+    stream = with_holds([Command(1, 1, "reserve", "a", ("fri",)), Command(2, 1, "release", "a", ("fri",))], abandoned=0)
     assert [command.op for command in stream] == ["reserve", "confirm", "release"]
 
 
-@pytest.mark.parametrize("atomic", [False, True])
-def test_the_pools_end_as_if_the_abandoned_bookings_had_never_been_made(atomic):
-    plain = command_stream(arrivals(), by=PoolsBy.NIGHT)
-    stream = with_holds(plain, abandoned=0.3)
+def test_an_abandoned_booking_is_neither_confirmed_nor_released():
+    stream = with_holds(command_stream(arrivals()), abandoned=0.3)
     abandoned = {command.booking for command in stream if command.op == "expire"}
     assert 0.2 < len(abandoned) / len(arrivals()) < 0.4
-    paid = [command for command in plain if command.booking not in abandoned]
-    capacities = {command.pool: 60 for command in plain}
-    assert recompute(stream, capacities, atomic=atomic).pools == recompute(paid, capacities, atomic=atomic).pools
+    assert {command.op for command in stream if command.booking in abandoned} == {"reserve", "expire"}
 
 
-@pytest.mark.heavy_cases("single")
-@pytest.mark.parametrize("options", [[], ["--atomic"]], ids=["single", "atomic"])
+@pytest.mark.heavy_cases("atomic")
+@pytest.mark.parametrize("options", [[], ["--atomic"]], ids=["slots", "atomic"])
 async def test_real_bookings_are_confirmed_or_expire_and_a_second_run_agrees(options, tmp_path, monkeypatch):
     monkeypatch.setattr(replay_module, "parse_bookings", lambda lines: arrivals())
     report = tmp_path / "report"
     runs = []
     async with serving(settings(tmp_path)) as service:
-        arguments = ["--url", service.base, "--holds", "--limit=40", "--reads=1", f"--report={report}", *options]
+        arguments = ["--url", service.base, "--holds", "--limit=40", "--branches=1", "--reads=1"]
+        arguments += [f"--report={report}", *options]
         for _ in range(2):
             result = await asyncio.to_thread(CliRunner().invoke, replay_module.replay, arguments)
             assert result.exit_code == 0, result.output
@@ -102,9 +100,9 @@ async def test_the_driver_notices_a_wrong_answer_to_a_confirmation(abandoned, st
             answer = {"reservation_id": "a~b1", "held": 1, "status": "held", "type": "reservation-expired"}
             return Response(status, msgspec.json.encode(answer), 1, 0, 0)
 
-    stream = with_holds([Command(1, 1, "reserve", "a")], abandoned=abandoned)
+    stream = with_holds([Command(1, 1, "reserve", "a", ("fri",))], abandoned=abandoned)
     async with serving(settings(tmp_path)) as service, Faulty([service.base], connections=1, patience_s=60) as client:
-        driver = Driver(client, stream, recompute(stream, {"a": 1}), concurrency=1)
+        driver = Driver(client, stream, Histories({"a": {"fri": 1}}), concurrency=1)
         await driver.create_pools(key="create")
         await driver.drive()
     [difference] = driver.figures.differences

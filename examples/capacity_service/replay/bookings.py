@@ -1,34 +1,32 @@
-"""Turns real bookings into a stream of commands, and computes the correct outcome of each.
+"""Turns real bookings into a stream of commands, and computes the capacities of the pools.
 
-A booking takes one unit of each of its pools at the moment it was made, and gives it back when it was cancelled. The
-data knows days only, so each moment is spread within its day by a hash: the same seed always gives the same stream.
-This module does no I/O. ``driver`` sends the stream to a service, and compares the answers.
+A booking takes one room on each of its nights at the moment it was made, and gives them back when it was cancelled.
+The data knows days only, so each moment is spread within its day by a hash: the same seed always gives the same stream.
+This module does no I/O. ``driver`` sends the stream to a service.
 """
 
 from __future__ import annotations
 
 import csv
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from datetime import date, timedelta
-from enum import Enum
+from functools import lru_cache
 from hashlib import blake2b
-from itertools import groupby
 from math import ceil
 from typing import Literal, NamedTuple
 
 __all__ = [
+    "ABANDONED_HOLD_S",
+    "WHOLE_POOL",
     "Booking",
     "CapacityRule",
     "Command",
-    "Outcome",
-    "PoolFigures",
-    "PoolsBy",
-    "Recomputation",
+    "Item",
+    "capacities_of",
     "command_stream",
     "parse_bookings",
     "peak_demand",
-    "recompute",
-    "requests_of",
     "with_holds",
 ]
 
@@ -39,6 +37,8 @@ CHECKOUT_US = 10 * 60 * 1_000_000
 PAID_HOLD_S = 86_400
 """The length of a hold that will be confirmed. It outlasts any outage during a replay."""
 ABANDONED_HOLD_S = 1
+WHOLE_POOL = ""
+"""Stands for the one capacity of a pool without slots."""
 _UNITS_TAKEN = {"reserve": 1, "confirm": 0, "expire": -1, "release": -1}
 
 
@@ -55,13 +55,11 @@ class Booking(NamedTuple):
     """The day of the cancellation or the no-show, or ``None`` if the guest came."""
 
 
-class PoolsBy(Enum):
-    """The ways to divide bookings into pools."""
+class Item(NamedTuple):
+    """What a stay takes of one pool: one unit in each of these slots."""
 
-    ARRIVAL = "arrival"
-    """The arrivals at one hotel on one day: a booking is one unit of one pool."""
-    NIGHT = "night"
-    """One night at one hotel: a booking is one unit of as many pools as it has nights."""
+    pool: str
+    slots: tuple[str, ...]
 
 
 class Command(NamedTuple):
@@ -71,7 +69,8 @@ class Command(NamedTuple):
     booking: int
     op: Literal["reserve", "confirm", "expire", "release"]
     """``expire`` waits until the service has expired the hold, and then tries to confirm it."""
-    pool: str
+    hotel: str
+    nights: tuple[str, ...]
     hold_s: int | None = None
 
     @property
@@ -79,31 +78,15 @@ class Command(NamedTuple):
         """The idempotency key: however often the command is sent, it acts once."""
         return f"{self.op}-{self.booking}"
 
-
-class Outcome(NamedTuple):
-    """The result of a command. ``accepted`` is ``None`` if it is not sent, because its booking was rejected."""
-
-    accepted: bool | None
-    remaining: int
-
-
-class PoolFigures(NamedTuple):
-    """The figures that ``GET /rpc/pools/{pool_id}`` must return after the replay."""
-
-    capacity: int
-    reserved: int
-    remaining: int
-
-
-class Recomputation(NamedTuple):
-    """The right answers: one outcome for each command, and each pool's figures at the end."""
-
-    outcomes: list[Outcome]
-    pools: dict[str, PoolFigures]
+    def items(self, *, atomic: bool) -> list[Item]:
+        """A hotel is one pool, and its nights are slots. If ``atomic``, each night is a pool of its own."""
+        if atomic:
+            return [Item(f"{self.hotel}-{night}", (WHOLE_POOL,)) for night in self.nights]
+        return [Item(self.hotel, self.nights)]
 
 
 class CapacityRule(NamedTuple):
-    """The capacity of each pool: a fraction of its own peak demand, or the same number of units for all."""
+    """The capacity of each night: a fraction of its own peak demand, or the same number of units for all."""
 
     fraction: float | None
     units: int
@@ -119,7 +102,7 @@ class CapacityRule(NamedTuple):
         return cls(fraction, 0)
 
     def capacity(self, peak: int) -> int:
-        """Return a pool's capacity. A fraction gives at least 1, so that every pool has a unit to sell."""
+        """Return a night's capacity. A fraction gives at least 1, so that every night has a room to sell."""
         return self.units if self.fraction is None else max(1, ceil(peak * self.fraction))
 
 
@@ -136,101 +119,75 @@ def parse_bookings(lines: Iterable[str]) -> list[Booking]:
 
 
 def command_stream(
-    bookings: Iterable[Booking], *, by: PoolsBy = PoolsBy.ARRIVAL, limit: int | None = None, seed: int = 0
+    bookings: Iterable[Booking], *, branches: int = 1, limit: int | None = None, seed: int = 0
 ) -> list[Command]:
-    """Return the bookings' commands, ordered by time. ``limit`` keeps only the earliest bookings."""
+    """Return the bookings' commands, ordered by time. ``limit`` keeps only the earliest bookings.
+
+    With several ``branches``, the bookings of the hotel ``city`` are dealt out to ``city-1``, ``city-2`` and so on.
+    """
     made = sorted((_made_at_us(booking, seed), booking) for booking in bookings)
     commands: list[Command] = []
     for reserved_at_us, booking in made[:limit]:
-        pools = _pools(booking, by)
-        commands += [Command(reserved_at_us, booking.number, "reserve", pool) for pool in pools]
+        hotel = booking.hotel
+        if branches > 1:
+            hotel += f"-{booking.number % branches + 1}"
+        nights = _nights(booking.arrival, booking.nights)
+        commands.append(Command(reserved_at_us, booking.number, "reserve", hotel, nights))
         if booking.released is not None:
             released_at_us = _released_at_us(booking.released, reserved_at_us, booking.number, seed)
-            commands += [Command(released_at_us, booking.number, "release", pool) for pool in pools]
+            commands.append(Command(released_at_us, booking.number, "release", hotel, nights))
     commands.sort()
     return commands
 
 
 def with_holds(stream: Sequence[Command], *, abandoned: float, seed: int = 0) -> list[Command]:
-    """Turn each reservation into a hold. The share ``abandoned`` of the bookings expires, and the rest is confirmed.
-
-    An expiry follows its hold directly. The service expires holds by its own clock, so a command between the two
-    would have two correct answers.
-    """
+    """Turn each reservation into a hold. The share ``abandoned`` of the bookings expires, and the rest is confirmed."""
     released_at_us = {command.booking: command.at_us for command in stream if command.op == "release"}
     commands: list[Command] = []
-    for request in requests_of(stream, atomic=True):
-        stay = stream[request.start : request.stop]
-        first = stay[0]
-        is_abandoned = _spread("abandon", first.booking, seed) < abandoned
-        if first.op == "release":
+    for command in stream:
+        is_abandoned = _spread("abandon", command.booking, seed) < abandoned
+        if command.op == "release":
             if not is_abandoned:
-                commands += stay
+                commands.append(command)
         elif is_abandoned:
-            commands += [night._replace(hold_s=ABANDONED_HOLD_S) for night in stay]
-            commands += [night._replace(op="expire") for night in stay]
+            commands.append(command._replace(hold_s=ABANDONED_HOLD_S))
+            commands.append(command._replace(op="expire"))
         else:
-            paid_at_us = first.at_us + CHECKOUT_US
-            if first.booking in released_at_us:
-                paid_at_us = min(paid_at_us, released_at_us[first.booking])
-            commands += [night._replace(hold_s=PAID_HOLD_S) for night in stay]
-            commands += [night._replace(op="confirm", at_us=paid_at_us) for night in stay]
+            paid_at_us = command.at_us + CHECKOUT_US
+            if command.booking in released_at_us:
+                paid_at_us = min(paid_at_us, released_at_us[command.booking])
+            commands.append(command._replace(hold_s=PAID_HOLD_S))
+            commands.append(command._replace(op="confirm", at_us=paid_at_us))
     # The sort is stable, so the steps of a booking keep their order when their times are equal.
     commands.sort(key=lambda command: (command.at_us, command.booking))
     return commands
 
 
-def peak_demand(stream: Iterable[Command]) -> dict[str, int]:
-    """Return the most units that each pool would hold at once, if it rejected nothing."""
-    held: dict[str, int] = {}
-    peak: dict[str, int] = {}
+def peak_demand(stream: Iterable[Command], *, atomic: bool = False) -> dict[tuple[str, str], int]:
+    """Return the most units that each pool would hold at once in each slot, if it rejected nothing."""
+    held: Counter[tuple[str, str]] = Counter()
+    peak: dict[tuple[str, str], int] = {}
     for command in stream:
-        held[command.pool] = held.get(command.pool, 0) + _UNITS_TAKEN[command.op]
-        peak[command.pool] = max(peak.get(command.pool, 0), held[command.pool])
+        for pool, slots in command.items(atomic=atomic):
+            for slot in slots:
+                place = (pool, slot)
+                held[place] += _UNITS_TAKEN[command.op]
+                peak[place] = max(peak.get(place, 0), held[place])
     return peak
 
 
-def requests_of(stream: Sequence[Command], *, atomic: bool) -> Iterator[range]:
-    """Yield the indexes of each request's commands: one command or, if ``atomic``, all nights of a stay."""
-    first = 0
-    for _, commands in groupby(stream, lambda command: command.key if atomic else command):
-        end = first + len(list(commands))
-        yield range(first, end)
-        first = end
+def capacities_of(stream: Iterable[Command], rule: CapacityRule, *, atomic: bool = False) -> dict[str, dict[str, int]]:
+    """Return the pools that the stream needs, each with the capacities of its slots in the order of their dates."""
+    pools: dict[str, dict[str, int]] = {}
+    for (pool, slot), peak in sorted(peak_demand(stream, atomic=atomic).items()):
+        pools.setdefault(pool, {})[slot] = rule.capacity(peak)
+    return pools
 
 
-def recompute(stream: Sequence[Command], capacities: Mapping[str, int], *, atomic: bool = False) -> Recomputation:
-    """Run the stream in one thread, and return the results that the service must match.
-
-    If ``atomic``, one full night rejects all nights of a stay.
-    """
-    holders: dict[str, set[int]] = {pool: set() for pool in capacities}
-    outcomes: list[Outcome] = []
-    for request in requests_of(stream, atomic=atomic):
-        commands = stream[request.start : request.stop]
-        fits = all(len(holders[command.pool]) < capacities[command.pool] for command in commands)
-        for command in commands:
-            held = holders[command.pool]
-            accepted: bool | None = True
-            if command.op == "reserve":
-                accepted = fits
-                if fits:
-                    held.add(command.booking)
-            elif command.booking not in held:
-                accepted = None
-            elif command.op != "confirm":
-                held.remove(command.booking)
-            outcomes.append(Outcome(accepted, capacities[command.pool] - len(held)))
-    pools = {
-        pool: PoolFigures(capacity, len(holders[pool]), capacity - len(holders[pool]))
-        for pool, capacity in capacities.items()
-    }
-    return Recomputation(outcomes, pools)
-
-
-def _pools(booking: Booking, by: PoolsBy) -> list[str]:
-    days = 1 if by is PoolsBy.ARRIVAL else booking.nights
-    return [f"{booking.hotel}-{booking.arrival + timedelta(days=day)}" for day in range(days)]
+@lru_cache(maxsize=16_384)
+def _nights(arrival: date, nights: int) -> tuple[str, ...]:
+    """Return the dates of a stay. A guest who leaves on the day of arrival takes the room of that night."""
+    return tuple(str(arrival + timedelta(days=day)) for day in range(max(1, nights)))
 
 
 def _made_at_us(booking: Booking, seed: int) -> int:

@@ -36,7 +36,6 @@ __all__ = [
     "ReserveAnswer",
     "Response",
     "ServiceClient",
-    "ShownAnswer",
 ]
 
 BACKOFF_MIN_S = 0.025
@@ -52,6 +51,7 @@ class ReserveAnswer(msgspec.Struct, frozen=True):
     reservation_id: str
     remaining: int
     version: int
+    slots: tuple[str, ...] = ()
 
 
 class ReleaseAnswer(msgspec.Struct, frozen=True):
@@ -89,34 +89,21 @@ class ConfirmAllAnswer(msgspec.Struct, frozen=True):
     reservations: list[ReservationAnswer]
 
 
+class SlotAnswer(msgspec.Struct, frozen=True):
+    """The fields that the replay reads from a slot."""
+
+    capacity: int
+    remaining: int
+
+
 class PoolAnswer(msgspec.Struct, frozen=True):
-    """The fields that the replay reads from a pool."""
-
-    capacity: int
-    reserved: int
-    remaining: int
-
-
-class AvailablePool(msgspec.Struct, frozen=True):
-    """The fields that the replay reads from a pool in an availability answer."""
+    """The fields that the replay reads from a pool, also in an availability answer."""
 
     pool_id: str
     capacity: int
-    remaining: int
-
-
-class AvailabilityAnswer(msgspec.Struct, frozen=True):
-    """The fields that the replay reads from the answer to ``POST /rpc/availability``."""
-
-    pools: list[AvailablePool]
-
-
-class ShownPool(msgspec.Struct, frozen=True):
-    """A pool in an availability answer, with its version."""
-
-    pool_id: str
     remaining: int
     version: int
+    slots: dict[str, SlotAnswer] = {}
 
 
 class AsOf(msgspec.Struct, frozen=True):
@@ -125,10 +112,10 @@ class AsOf(msgspec.Struct, frozen=True):
     oldest_source_ms: int
 
 
-class ShownAnswer(msgspec.Struct, frozen=True):
-    """The fields of an availability answer that show its age."""
+class AvailabilityAnswer(msgspec.Struct, frozen=True):
+    """The fields that the replay reads from the answer to ``POST /rpc/availability``."""
 
-    pools: list[ShownPool]
+    pools: list[PoolAnswer]
     as_of: AsOf
 
 
@@ -140,6 +127,8 @@ class Problem(msgspec.Struct, frozen=True):
     retryable: bool = False
     remaining: int = 0
     pool_id: str = ""
+    slot: str = ""
+    version: int = 0
 
     @property
     def name(self) -> str:

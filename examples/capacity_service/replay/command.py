@@ -12,7 +12,6 @@ import math
 import secrets
 import sys
 import time
-from collections import Counter
 from collections.abc import Coroutine
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -30,16 +29,14 @@ from examples.capacity_service.options import Seconds
 from examples.capacity_service.replay.bookings import (
     CapacityRule,
     Command,
-    PoolsBy,
-    Recomputation,
+    capacities_of,
     command_stream,
     parse_bookings,
-    peak_demand,
-    recompute,
     with_holds,
 )
 from examples.capacity_service.replay.client import GaveUp, ServiceClient
 from examples.capacity_service.replay.driver import Driver, Figures
+from examples.capacity_service.replay.history import Histories
 from examples.capacity_service.replay.reads import Reads
 
 __all__ = ["replay"]
@@ -48,6 +45,8 @@ BOOKINGS_FILE = Path(__file__).parents[1] / "data" / "hotel_bookings.csv.gz"
 PERCENTILES = (50.0, 90.0, 99.0, 99.9, 100.0)
 PROGRESS_INTERVAL_S = 0.2
 ABANDON_PERCENT = 5
+BRANCHES = 5
+"""The data has two hotels. Ten give each of three nodes some to lose."""
 
 R = TypeVar("R")
 
@@ -96,7 +95,7 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
     try:
         return CapacityRule.parse(value)
     except ValueError as error:
-        raise click.BadParameter("expected a fraction of each pool's peak demand (0.8), or units (20)") from error
+        raise click.BadParameter("expected a fraction of each night's peak demand (0.8), or rooms (20)") from error
 
 
 @click.command(context_settings={"show_default": True})
@@ -126,18 +125,17 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
     "--capacity",
     callback=_parse_capacity,
     default="0.8",
-    help="Each pool's capacity: a fraction of its peak demand (0.8), or a number of units (20).",
+    help="Each night's capacity: a fraction of its peak demand (0.8), or a number of rooms (20).",
 )
 @click.option(
-    "--pools",
-    type=click.Choice([by.value for by in PoolsBy]),
-    default="arrival",
-    help="What a pool stands for: a hotel's arrivals on one day, or one night at a hotel.",
+    "--branches",
+    type=click.IntRange(1, 100),
+    help=f"Deal the bookings of each of the two real hotels out to this many hotels: {BRANCHES}, or 1 with --atomic.",
 )
 @click.option(
     "--atomic",
     is_flag=True,
-    help="Book all nights of a stay in one transaction, and cancel them in one. Implies --pools night. Stays of more "
+    help="Make each night a pool instead of a slot, and each stay a transaction, which is slower. Stays of more "
     f"than {ITEMS_MAX} nights do not fit in a transaction, so they are left out and listed.",
 )
 @click.option("--holds", is_flag=True, help="Begin each booking as a hold, and then confirm or abandon it.")
@@ -177,7 +175,7 @@ def replay(
     speed: float | None,
     limit: int | None,
     capacity: CapacityRule,
-    pools: str,
+    branches: int | None,
     concurrency: int,
     patience: float,
     prefix: str,
@@ -191,25 +189,21 @@ def replay(
 ) -> None:
     """Replay real hotel bookings and check the results.
 
-    Exits with status 1 if any answer or pool differs from a single-threaded recomputation, or if the service does not
-    answer within --timeout-s.
+    Exits with status 1 if any answer or pool differs from a recomputation in the order of the pools' versions, or if
+    the service does not answer within --timeout-s.
     """
     console = Console()
     if not holds and _was_given("abandon_percent"):
         raise click.BadParameter("only a hold can be abandoned, so add --holds", param_hint="--abandon-percent")
-    by = PoolsBy(pools)
-    if atomic and by is not PoolsBy.NIGHT:
-        if _was_given("pools"):
-            raise click.BadParameter("expected 'night', because --atomic books a stay's nights", param_hint="--pools")
-        by = PoolsBy.NIGHT
+    if branches is None and atomic:
+        branches = 1
     with gzip.open(BOOKINGS_FILE, "rt") as lines:
-        stream = command_stream(parse_bookings(lines), by=by, limit=limit)
+        stream = command_stream(parse_bookings(lines), branches=branches or BRANCHES, limit=limit)
     too_long = _too_long(stream) if atomic else {}
-    stream = [command for command in stream if command.booking not in too_long]
+    stream = [command._replace(hotel=prefix + command.hotel) for command in stream if command.booking not in too_long]
     if holds:
         stream = with_holds(stream, abandoned=abandon_percent / 100)
-    capacities = {pool: capacity.capacity(peak) for pool, peak in peak_demand(stream).items()}
-    expected = recompute(stream, capacities, atomic=atomic)
+    histories = Histories(capacities_of(stream, capacity, atomic=atomic))
     with ExitStack() as stack:
         try:
             opened = stack.enter_context(report.open("wb")) if report is not None else None
@@ -220,7 +214,7 @@ def replay(
         )
         try:
             driver, asked, took_s = _run(
-                _replay(console, client, urls, stream, expected, concurrency, speed, prefix, reads, opened, atomic)
+                _replay(console, client, urls, stream, histories, concurrency, speed, reads, opened, atomic)
             )
         except* (GaveUp, RuntimeError) as failures:
             raise click.ClickException(str(_first(failures))) from failures
@@ -233,7 +227,7 @@ def replay(
         console.print(
             f"left out: booking {booking} has {nights} nights, and a transaction takes {ITEMS_MAX}", style="yellow"
         )
-    _conclude(console, driver.figures, len(expected.pools))
+    _conclude(console, driver.figures, len(histories.capacities))
     if driver.figures.differing:
         sys.exit(1)
 
@@ -244,8 +238,7 @@ def _was_given(parameter: str) -> bool:
 
 def _too_long(stream: list[Command]) -> dict[int, int]:
     """Return the number of nights of each booking that does not fit in one request."""
-    nights = Counter(command.booking for command in stream if command.op == "reserve")
-    return {booking: count for booking, count in nights.items() if count > ITEMS_MAX}
+    return {command.booking: len(command.nights) for command in stream if len(command.nights) > ITEMS_MAX}
 
 
 async def _replay(
@@ -253,35 +246,33 @@ async def _replay(
     client: ServiceClient,
     urls: tuple[str, ...],
     stream: list[Command],
-    expected: Recomputation,
+    histories: Histories,
     concurrency: int,
     speed: float | None,
-    prefix: str,
     reads_per_command: int,
     report: BinaryIO | None,
     atomic: bool,
 ) -> tuple[Driver, Reads, float]:
     figures = Figures()
     async with client:
-        reads = Reads(client, urls, per_command=reads_per_command, differs=figures.differs)
+        reads = Reads(client, urls, histories, per_command=reads_per_command, differs=figures.differs)
         driver = Driver(
             client,
             stream,
-            expected,
+            histories,
             concurrency=concurrency,
             speed=speed,
             report=report,
-            pool_name=lambda pool: prefix + pool,
             reads=reads,
             figures=figures,
             atomic=atomic,
         )
-        console.print(f"creating {len(expected.pools):,} pools")
+        console.print(f"creating {len(histories.capacities):,} pools")
         await driver.create_pools(key=f"create-{secrets.token_hex(8)}")
         started_s = time.perf_counter()
         await _with_progress(console, driver, len(stream))
         took_s = time.perf_counter() - started_s
-        console.print(f"comparing {len(expected.pools):,} pools")
+        console.print(f"checking {figures.sent:,} answers and {len(histories.capacities):,} pools")
         await driver.compare_pools()
         for url in urls:
             console.print(f"comparing what {url} shows as available")

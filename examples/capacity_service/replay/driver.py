@@ -1,19 +1,20 @@
-"""Sends a stream of commands to a service. Pools run concurrently, and each pool gets its commands in order.
+"""Sends a stream of commands to a service, many at once, so that stays race for the same nights of a hotel.
 
-The driver compares each answer with the recomputation, and each pool at the end.
+A command waits only for the previous step of its own booking. The driver collects the answers, ``history`` checks them,
+and the driver then compares each pool and each node's view with the result.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import BinaryIO, NamedTuple
 
 import msgspec
 
-from examples.capacity_service.replay.bookings import Command, Outcome, PoolFigures, Recomputation, requests_of
+from examples.capacity_service.domain import SLOTS_TAKEN_MAX
+from examples.capacity_service.replay.bookings import ABANDONED_HOLD_S, WHOLE_POOL, Command, Item
 from examples.capacity_service.replay.client import (
     AvailabilityAnswer,
     PoolAnswer,
@@ -24,6 +25,7 @@ from examples.capacity_service.replay.client import (
     Response,
     ServiceClient,
 )
+from examples.capacity_service.replay.history import Entry, Histories, Kind, PoolFigures
 from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
 from examples.capacity_service.replay.reads import AvailabilityBody, Reads
 
@@ -32,11 +34,8 @@ __all__ = ["DIFFERENCES_KEPT", "Driver", "Figures"]
 DIFFERENCES_KEPT = 20
 """The number of differences that are kept as text. All are counted."""
 
-AHEAD_FACTOR = 64
-"""The number of requests that may wait for each one in flight. Reading ahead finds pools that are idle."""
-
-POOLS_PER_REQUEST = 200
-"""The number of pools in one availability query. So many of the longest ids fit into a request."""
+EXPIRING_FACTOR = 4
+"""The number of abandoned holds that may wait for their expiry, for each command in flight."""
 
 READ_MODEL_MAX_S = 10.0
 """The time that a node's view gets to catch up after the replay."""
@@ -51,13 +50,13 @@ _ROUTES = {
 """The route of each operation, and the name of the list in the body of its ``-all`` route."""
 
 
-class ReserveBody(msgspec.Struct, frozen=True):
+class ReserveBody(msgspec.Struct, frozen=True, omit_defaults=True):
     """The body of ``POST /rpc/reserve``."""
 
     pool_id: str
     reservation_id: str
-    quantity: int = 1
-    hold_s: int | msgspec.UnsetType = msgspec.UNSET
+    slots: tuple[str, ...] | None = None
+    hold_s: int | None = None
 
 
 class ReleaseBody(msgspec.Struct, frozen=True):
@@ -66,18 +65,12 @@ class ReleaseBody(msgspec.Struct, frozen=True):
     reservation_id: str
 
 
-class PoolBody(msgspec.Struct, frozen=True):
-    """The body of ``POST /rpc/pools``."""
-
-    pool_id: str
-    capacity: int
-
-
 class Line(msgspec.Struct, frozen=True):
-    """One line of the report: one command, from when it was sent to its final answer."""
+    """One line of the report: one command in one pool, from when it was sent to its final answer."""
 
     op: str
     pool_id: str
+    slots: tuple[str, ...] | None
     booking: int
     reservation_id: str
     start: float
@@ -86,11 +79,12 @@ class Line(msgspec.Struct, frozen=True):
     status: int
     outcome: str
     remaining: int | None
-    """``None`` for a confirmation or an expiry, whose answer does not have it."""
+    """``None``, like ``version``, if the answer does not have it."""
+    version: int | None
 
 
 class Figures:
-    """The counters of a replay. ``done`` counts commands, and the other figures count requests."""
+    """The counters of a replay."""
 
     def __init__(self) -> None:
         self.done = 0
@@ -112,29 +106,30 @@ class Figures:
 
 
 class _Read(NamedTuple):
-    """A decoded answer. ``accepted`` is ``None`` if the answer is neither a success nor an expected rejection."""
+    """An answer's part about one pool."""
 
-    accepted: bool | None
-    remaining: int | None
-    name: str
-    reservation_id: str
-    version: int = 0
-    """The pool's version, or 0 if the answer has none."""
+    outcome: str
+    """The report's word for it, such as ``reserved``, or the name of a problem."""
+    reservation_id: str = ""
+    entry: Entry | None = None
+
+
+class _WrongAnswer(Exception):
+    """No order of the commands explains this answer."""
 
 
 class Driver:
-    """One replay of one stream. If ``atomic``, the commands for all nights of a stay share one request."""
+    """One replay of one stream. If ``atomic``, each night is a pool, and each command is a transaction."""
 
     def __init__(
         self,
         client: ServiceClient,
         stream: Sequence[Command],
-        expected: Recomputation,
+        histories: Histories,
         *,
         concurrency: int,
         speed: float | None = None,
         report: BinaryIO | None = None,
-        pool_name: Callable[[str], str] = str,
         reads: Reads | None = None,
         figures: Figures | None = None,
         atomic: bool = False,
@@ -142,250 +137,301 @@ class Driver:
         self.figures = figures or Figures()
         self._client = client
         self._stream = stream
-        self._expected = expected
+        self._histories = histories
         self._concurrency = concurrency
         self._speed = speed
         self._report = report
-        self._pool_name = pool_name
         self._reads = reads
         self._atomic = atomic
-        self._reservation_ids: dict[tuple[int, str], str] = {}
-        self._waiting: dict[str, deque[range]] = {}
-        self._ahead = asyncio.Semaphore(concurrency * AHEAD_FACTOR)
-        self._ready: asyncio.Queue[range] = asyncio.Queue()
+        self._reservation_ids: dict[int, list[str]] = {}
+        """The reservations of each booking that holds its rooms."""
+        self._last_steps: dict[int, asyncio.Task[None]] = {}
+        """The latest step of each booking, until it has its answer."""
+        self._newest: dict[str, int] = {}
+        """The newest answered version of each new pool. A used pool repeats the answers of an earlier replay."""
+        self._expected: dict[str, PoolFigures] = {}
 
     async def create_pools(self, *, key: str) -> None:
-        """Create every pool with its capacity, or set the capacity of those that exist."""
+        """Create every pool with its capacities, or set the capacities of those that exist."""
 
-        async def create(pool: str, figures: PoolFigures) -> None:
-            body = PoolBody(self._pool_name(pool), figures.capacity)
-            answer = await self._client.post("/rpc/pools", body, key=key, pool_id=body.pool_id)
+        async def create(pool: str) -> None:
+            slots = self._histories.capacities[pool]
+            body: dict[str, object] = {"pool_id": pool, "slots": slots}
+            if self._atomic:
+                body = {"pool_id": pool, "capacity": slots[WHOLE_POOL]}
+            answer = await self._client.post("/rpc/pools", body, key=key, pool_id=pool)
             if not answer.ok:
                 raise RuntimeError(f"pool {pool} was not created: {answer.described}")
+            if msgspec.json.decode(answer.body, type=PoolAnswer).version == 1:
+                self._newest[pool] = 1
 
-        await self._each(create, self._expected.pools)
+        await self._for_each_pool(create)
 
     async def drive(self) -> None:
         """Send all commands, and wait for their final answers. Raises ``GaveUp`` in an exception group."""
+        in_flight = asyncio.Semaphore(self._concurrency)
+        expiring = asyncio.Semaphore(self._concurrency * EXPIRING_FACTOR)
+        started_s = time.perf_counter()
         async with asyncio.TaskGroup() as group:
-            workers = [group.create_task(self._work()) for _ in range(self._concurrency)]
-            await self._feed()
-            await self._ready.join()
-            for worker in workers:
-                worker.cancel()
+            for command in self._stream:
+                if self._speed is not None:
+                    due_s = started_s + (command.at_us - self._stream[0].at_us) / 1e6 / self._speed
+                    await asyncio.sleep(max(0.0, due_s - time.perf_counter()))
+                room = in_flight
+                if command.op == "expire":
+                    room = expiring
+                await room.acquire()
+                previous = self._last_steps.get(command.booking)
+                self._last_steps[command.booking] = group.create_task(self._step(command, previous, room))
 
     async def compare_pools(self) -> None:
-        """Read each pool from its owner, and count the pools that differ from the recomputation."""
+        """Check all answers, and then compare each pool at its owner with what they add up to."""
+        self._expected = self._histories.check(self.figures.differs)
 
-        async def compare(pool: str, expected: PoolFigures) -> None:
-            pool_id = self._pool_name(pool)
-            answer = await self._client.get(f"/rpc/pools/{pool_id}", pool_id=pool_id)
-            if not answer.ok:
-                self.figures.differs(f"pool {pool}: {answer.described}")
-                return
-            read = msgspec.json.decode(answer.body, type=PoolAnswer)
-            found = PoolFigures(read.capacity, read.reserved, read.remaining)
-            if found != expected:
-                self.figures.differs(f"pool {pool}: the service has {found}, recomputed {expected}")
+        async def compare(pool: str) -> None:
+            answer = await self._client.get(f"/rpc/pools/{pool}", pool_id=pool)
+            difference = answer.described
+            if answer.ok:
+                found = msgspec.json.decode(answer.body, type=PoolAnswer)
+                difference = _difference(found, self._expected[pool], list(self._expected[pool].slots))
+            if difference:
+                self.figures.differs(f"pool {pool}: its look-up has {difference}")
 
-        await self._each(compare, self._expected.pools)
+        await self._for_each_pool(compare)
 
     async def compare_availability(self, url: str) -> bool:
-        """Wait for one node's view to match the recomputation, and count the pools that still differ.
+        """After ``compare_pools``, wait for one node's view to match, and count the pools that still differ.
 
         Return ``False`` if the node is unreachable.
         """
-        differing = dict(self._expected.pools)
         until_s = time.perf_counter() + READ_MODEL_MAX_S
-        while True:
-            shown = await self._shown(url, list(differing))
-            if shown is None:
-                return False
-            differing = {
-                pool: expected
-                for pool, expected in differing.items()
-                if shown.get(self._pool_name(pool)) != (expected.capacity, expected.remaining)
-            }
-            if not differing or time.perf_counter() > until_s:
-                break
-            await asyncio.sleep(AVAILABILITY_RETRY_S)
-        for pool, expected in differing.items():
-            found = shown.get(self._pool_name(pool), "nothing")
-            wanted = (expected.capacity, expected.remaining)
-            self.figures.differs(f"pool {pool}: availability at {url} shows {found}, recomputed {wanted}")
-        return True
+        unreachable = asyncio.Event()
 
-    async def _shown(self, url: str, pools: list[str]) -> dict[str, tuple[int, int]] | None:
-        """Return each pool's capacity and remaining units, or ``None`` if the node is unreachable."""
-        shown: dict[str, tuple[int, int]] = {}
-        for first in range(0, len(pools), POOLS_PER_REQUEST):
-            ids = [self._pool_name(pool) for pool in pools[first : first + POOLS_PER_REQUEST]]
-            answer = await self._client.ask(url, "/rpc/availability", AvailabilityBody(ids))
+        async def compare(pool: str) -> None:
+            difference = await self._difference_in_view(url, pool)
+            while difference and time.perf_counter() < until_s:
+                await asyncio.sleep(AVAILABILITY_RETRY_S)
+                difference = await self._difference_in_view(url, pool)
+            if difference is None:
+                unreachable.set()
+            elif difference:
+                self.figures.differs(f"pool {pool}: availability at {url} shows {difference}")
+
+        await self._for_each_pool(compare)
+        return not unreachable.is_set()
+
+    async def _difference_in_view(self, url: str, pool: str) -> str | None:
+        """Return what a node shows wrongly of a pool, or ``None`` if the node is unreachable."""
+        slots = tuple(self._histories.capacities[pool])
+        for first in range(0, len(slots), SLOTS_TAKEN_MAX):
+            asked = slots[first : first + SLOTS_TAKEN_MAX]
+            answer = await self._client.ask(url, "/rpc/availability", AvailabilityBody([pool], _named(asked)))
             if answer is None:
                 return None
             if not answer.ok:
-                self.figures.differs(f"availability at {url}: {answer.described}")
-                continue
-            read = msgspec.json.decode(answer.body, type=AvailabilityAnswer)
-            shown |= {pool.pool_id: (pool.capacity, pool.remaining) for pool in read.pools}
-        return shown
+                return answer.described
+            shown = msgspec.json.decode(answer.body, type=AvailabilityAnswer).pools
+            if not shown:
+                return "nothing"
+            difference = _difference(shown[0], self._expected[pool], asked)
+            if difference:
+                return difference
+        return ""
 
-    async def _each(self, act: Callable[[str, PoolFigures], Awaitable[None]], pools: Mapping[str, PoolFigures]) -> None:
-        remaining = iter(pools.items())
+    async def _for_each_pool(self, act: Callable[[str], Awaitable[None]]) -> None:
+        pools = iter(self._histories.capacities)
 
-        async def work(items: Iterable[tuple[str, PoolFigures]]) -> None:
-            for pool, figures in items:
-                await act(pool, figures)
+        async def work() -> None:
+            for pool in pools:
+                await act(pool)
 
         async with asyncio.TaskGroup() as group:
             for _ in range(self._concurrency):
-                group.create_task(work(remaining))
+                group.create_task(work())
 
-    async def _feed(self) -> None:
-        """Queue the requests in the stream's order. A request is ready when it is the first in each of its pools."""
-        started_s = time.perf_counter()
-        for request in requests_of(self._stream, atomic=self._atomic):
-            if self._speed is not None:
-                due_s = started_s + (self._stream[request.start].at_us - self._stream[0].at_us) / 1e6 / self._speed
-                await asyncio.sleep(max(0.0, due_s - time.perf_counter()))
-            await self._ahead.acquire()
-            for index in request:
-                self._waiting.setdefault(self._stream[index].pool, deque()).append(request)
-            self._offer(request)
-
-    def _offer(self, request: range) -> None:
-        if all(self._waiting[self._stream[index].pool][0] is request for index in request):
-            self._ready.put_nowait(request)
-
-    async def _work(self) -> None:
-        while True:
-            request = await self._ready.get()
-            commands = self._stream[request.start : request.stop]
-            await self._execute(commands, self._expected.outcomes[request.start : request.stop])
-            self.figures.done += len(commands)
-            self._ahead.release()
-            for command in commands:
-                waiting = self._waiting[command.pool]
-                waiting.popleft()
-                if waiting:
-                    self._offer(waiting[0])
-                else:
-                    del self._waiting[command.pool]
-            self._ready.task_done()
-
-    async def _execute(self, commands: Sequence[Command], expected: Sequence[Outcome]) -> None:
-        """Send the commands of one request, and compare their outcomes with the expected ones."""
-        first = commands[0]
-        places = [(command.booking, command.pool) for command in commands]
-        full_ids = [""] * len(commands)
-        bodies: Sequence[ReserveBody | ReleaseBody]
-        if first.op == "reserve":
-            hold_s = first.hold_s or msgspec.UNSET
-            bodies = [ReserveBody(self._pool_name(each.pool), f"b{each.booking}", hold_s=hold_s) for each in commands]
-        elif all(place in self._reservation_ids for place in places):
-            full_ids = [self._reservation_ids[place] for place in places]
-            if first.op != "confirm":  # This is the booking's last step.
-                for place in places:
-                    del self._reservation_ids[place]
-            bodies = [ReleaseBody(full_id) for full_id in full_ids]
+    async def _step(self, command: Command, previous: asyncio.Task[None] | None, room: asyncio.Semaphore) -> None:
+        if previous is not None:
+            await previous
+        if command.op == "reserve" or command.booking in self._reservation_ids:
+            await self._execute(command)
         else:
             self.figures.not_sent += 1
-            if expected[0].accepted is not None:
-                self.figures.differs(f"{first}: nothing is held, recomputed {expected[0]}")
-            return
-        if first.op == "expire":
-            for command, full_id in zip(commands, full_ids, strict=True):
-                await wait_for_expiry(self._client, full_id, self._pool_name(command.pool))
-        answer = await self._post(first, bodies)
-        if first.op in ("confirm", "expire"):
-            reads = self._check_confirmation(first, answer, full_ids)
-        else:
-            reads = _read(first.op, answer, full_ids, atomic=self._atomic)
-            self._compare(commands, answer, reads, expected)
-        self._count(first.op, answer, reads[0])
-        for command, place, read in zip(commands, places, reads, strict=True):
-            if first.op == "reserve" and read.accepted:
-                self._reservation_ids[place] = read.reservation_id
-            self._write_line(command, answer, read)
-            if self._reads is not None and read.version and read.remaining is not None:
-                self._reads.note(self._pool_name(command.pool), read.version, read.remaining)
+        self.figures.done += 1
+        if self._last_steps[command.booking] is asyncio.current_task():
+            del self._last_steps[command.booking]
+        room.release()
+
+    async def _execute(self, command: Command) -> None:
+        """Send one command, and add its answer to the histories of its pools."""
+        items = command.items(atomic=self._atomic)
+        if command.op == "expire":
+            await self._await_expiry(command, items)
+        known = [self._newest.get(item.pool, 0) for item in items]
+        answer = await self._post(command, items)
+        self._count(command.op, answer)
+        try:
+            reads = self._read(command, items, answer)
+        except (_WrongAnswer, msgspec.DecodeError, ValueError) as error:
+            self.figures.differs(f"{command.key} at {command.hotel} got {answer.described}: {error}")
+            reads = [_Read(answer.problem.name or "wrong answer")] * len(items)
+        for item, read, version in zip(items, reads, known, strict=True):
+            if read.entry is not None:
+                self._record(item.pool, read.entry, version)
+            self._write_line(command, item, answer, read)
         if self._reads is not None:
             await self._reads.ask()
 
-    async def _post(self, first: Command, bodies: Sequence[ReserveBody | ReleaseBody]) -> Response:
-        route, member = _ROUTES[first.op]
-        if self._atomic:
-            return await self._client.post(f"{route}-all", {member: bodies}, key=first.key)
-        return await self._client.post(route, bodies[0], key=first.key, pool_id=self._pool_name(first.pool))
-
-    def _check_confirmation(self, first: Command, answer: Response, full_ids: Sequence[str]) -> list[_Read]:
-        """Check that a confirmation has succeeded or, after the expiry, that it was rejected."""
-        outcome = outcome_of_confirmation(answer, full_ids, atomic=self._atomic)
-        if first.op == "confirm" and outcome == "confirmed":
-            self.figures.confirmed += 1
-        elif first.op == "expire" and outcome == "reservation-expired":
-            self.figures.expired += 1
+    async def _post(self, command: Command, items: Sequence[Item]) -> Response:
+        bodies: Sequence[ReserveBody | ReleaseBody]
+        if command.op == "reserve":
+            part = f"b{command.booking}"
+            bodies = [ReserveBody(item.pool, part, _named(item.slots), command.hold_s) for item in items]
         else:
-            self.figures.differs(f"{first}: the confirmation got {answer.described}")
-        return [_Read(answer.ok, None, outcome, full_id) for full_id in full_ids]
+            bodies = [ReleaseBody(full_id) for full_id in self._reservation_ids[command.booking]]
+        route, member = _ROUTES[command.op]
+        if self._atomic:
+            return await self._client.post(f"{route}-all", {member: bodies}, key=command.key)
+        return await self._client.post(route, bodies[0], key=command.key, pool_id=command.hotel)
 
-    def _count(self, op: str, answer: Response, read: _Read) -> None:
+    def _read(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
+        """Return one part for each item. Raises ``_WrongAnswer``, or the error of a malformed answer."""
+        match command.op:
+            case "reserve" if answer.ok:
+                return self._read_grant(command, items, answer)
+            case "reserve":
+                return self._read_rejection(command, items, answer)
+            case "release":
+                return self._read_release(command, items, answer)
+            case "confirm":
+                return self._read_confirmation(command, items, answer)
+            case "expire":
+                return self._read_late_confirmation(command, answer)
+
+    def _read_grant(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
+        if self._atomic:
+            grants = msgspec.json.decode(answer.body, type=ReserveAllAnswer).reservations
+        else:
+            grants = [msgspec.json.decode(answer.body, type=ReserveAnswer)]
+        kind = Kind.RESERVED
+        if command.hold_s == ABANDONED_HOLD_S:
+            kind = Kind.ABANDONED
+        reads: list[_Read] = []
+        for item, grant in zip(items, grants, strict=True):
+            if (grant.slots or None) != _named(item.slots):
+                raise _WrongAnswer("the stay has other nights")
+            entry = Entry(grant.version, kind, grant.remaining, item.slots, command.booking)
+            reads.append(_Read("reserved", grant.reservation_id, entry))
+        self._reservation_ids[command.booking] = [grant.reservation_id for grant in grants]
+        return reads
+
+    def _read_rejection(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
+        problem = answer.problem
+        if problem.name != "insufficient-capacity":
+            raise _WrongAnswer("only a full night may reject a stay")
+        full_pool = problem.pool_id or command.hotel
+        reads = [_Read(problem.name)] * len(items)
+        for index, item in enumerate(items):
+            if item.pool == full_pool and problem.slot in item.slots:
+                entry = Entry(problem.version, Kind.REJECTED, problem.remaining, (problem.slot,), command.booking)
+                reads[index] = _Read(problem.name, entry=entry)
+                return reads
+        raise _WrongAnswer("that is no night of the stay")
+
+    def _read_release(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
+        full_ids = self._reservation_ids.pop(command.booking)
+        if not answer.ok:
+            raise _WrongAnswer("the stay was granted")
+        if self._atomic:
+            releases = msgspec.json.decode(answer.body, type=ReleaseAllAnswer).releases
+        else:
+            releases = [msgspec.json.decode(answer.body, type=ReleaseAnswer)]
+        reads: list[_Read] = []
+        for item, full_id, release in zip(items, full_ids, releases, strict=True):
+            if release.released != 1:
+                raise _WrongAnswer("the stay has one room")
+            entry = Entry(release.version, Kind.RELEASED, release.remaining, item.slots, command.booking)
+            reads.append(_Read("released", full_id, entry))
+        return reads
+
+    def _read_confirmation(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
+        full_ids = self._reservation_ids[command.booking]
+        if outcome_of_confirmation(answer, full_ids, atomic=self._atomic) != "confirmed":
+            raise _WrongAnswer("the hold was paid in time")
+        self.figures.confirmed += 1
+        for item in items:
+            self._histories.add_confirmation(item.pool)
+        return [_Read("confirmed", full_id) for full_id in full_ids]
+
+    def _read_late_confirmation(self, command: Command, answer: Response) -> list[_Read]:
+        full_ids = self._reservation_ids.pop(command.booking)
+        if answer.ok or answer.problem.name != "reservation-expired":
+            raise _WrongAnswer("the hold has expired")
+        self.figures.expired += 1
+        return [_Read(answer.problem.name, full_id) for full_id in full_ids]
+
+    async def _await_expiry(self, command: Command, items: Sequence[Item]) -> None:
+        for item, full_id in zip(items, self._reservation_ids[command.booking], strict=True):
+            version = await wait_for_expiry(self._client, full_id, item.pool)
+            self._histories.add(item.pool, Entry(version, Kind.EXPIRED, 0, item.slots, command.booking))
+
+    def _record(self, pool: str, entry: Entry, known_version: int) -> None:
+        """``known_version`` had been answered before the command was sent, so the command cannot precede it."""
+        self._histories.add(pool, entry)
+        if entry.version < known_version:
+            self.figures.differs(f"pool {pool}: {entry}, but it was sent after version {known_version} was answered")
+        if pool in self._newest:
+            self._newest[pool] = max(self._newest[pool], entry.version)
+        if self._reads is not None:
+            self._reads.note(pool, entry.version)
+
+    def _count(self, op: str, answer: Response) -> None:
         figures = self.figures
         figures.sent += 1
-        figures.accepted += read.accepted is True
-        figures.rejected += read.accepted is False
+        if answer.ok:
+            figures.accepted += 1
+        else:
+            figures.rejected += 1
         figures.latencies_s.setdefault(op, []).append(answer.ended_s - answer.started_s)
 
-    def _compare(
-        self, commands: Sequence[Command], answer: Response, reads: Sequence[_Read], expected: Sequence[Outcome]
-    ) -> None:
-        compared = list(zip(commands, reads, expected, strict=True))
-        if self._atomic and expected[0].accepted is False:
-            # A rejection describes one pool, which must be the stay's first full night.
-            compared = [each for each in compared if each[2].remaining == 0][:1]
-            full = compared[0][0]
-            if answer.problem.pool_id != self._pool_name(full.pool):
-                self.figures.differs(f"{full}: {answer.described}, recomputed a rejection by this pool")
-                return
-        for command, read, outcome in compared:
-            if (read.accepted, read.remaining) != outcome:
-                self.figures.differs(f"{command}: {answer.described}, recomputed {outcome}")
-
-    def _write_line(self, command: Command, answer: Response, read: _Read) -> None:
-        if self._report is not None:
-            line = Line(
-                op=command.op,
-                pool_id=self._pool_name(command.pool),
-                booking=command.booking,
-                reservation_id=read.reservation_id,
-                start=answer.started_s,
-                end=answer.ended_s,
-                attempts=answer.attempts,
-                status=answer.status,
-                outcome=read.name,
-                remaining=read.remaining,
-            )
-            self._report.write(msgspec.json.encode(line) + b"\n")
+    def _write_line(self, command: Command, item: Item, answer: Response, read: _Read) -> None:
+        if self._report is None:
+            return
+        remaining = version = None
+        if read.entry is not None:
+            remaining = read.entry.remaining
+            version = read.entry.version
+        line = Line(
+            op=command.op,
+            pool_id=item.pool,
+            slots=_named(item.slots),
+            booking=command.booking,
+            reservation_id=read.reservation_id,
+            start=answer.started_s,
+            end=answer.ended_s,
+            attempts=answer.attempts,
+            status=answer.status,
+            outcome=read.outcome,
+            remaining=remaining,
+            version=version,
+        )
+        self._report.write(msgspec.json.encode(line) + b"\n")
 
 
-def _read(op: str, answer: Response, full_ids: Sequence[str], *, atomic: bool) -> list[_Read]:
-    """Return one item for each command of the request. All commands of a rejected request share its problem."""
-    if not answer.ok:
-        problem = answer.problem
-        refused = op == "reserve" and problem.name == "insufficient-capacity"
-        return [_Read(False if refused else None, problem.remaining, problem.name, full_id) for full_id in full_ids]
-    decode, body = msgspec.json.decode, answer.body
-    try:
-        if op == "reserve":
-            granted = decode(body, type=ReserveAllAnswer).reservations if atomic else [decode(body, type=ReserveAnswer)]
-            return [
-                _Read(True, each.remaining, "reserved", each.reservation_id, each.version)
-                for each, _ in zip(granted, full_ids, strict=True)
-            ]
-        freed = decode(body, type=ReleaseAllAnswer).releases if atomic else [decode(body, type=ReleaseAnswer)]
-        return [
-            _Read(True if each.released == 1 else None, each.remaining, "released", full_id, each.version)
-            for each, full_id in zip(freed, full_ids, strict=True)
-        ]
-    except (msgspec.DecodeError, ValueError) as error:
-        return [_Read(None, 0, f"undecodable: {error}", full_id) for full_id in full_ids]
+def _named(slots: tuple[str, ...]) -> tuple[str, ...] | None:
+    """Return the slots as a request names them."""
+    if slots == (WHOLE_POOL,):
+        return None
+    return slots
+
+
+def _difference(found: PoolAnswer, expected: PoolFigures, slots: Sequence[str]) -> str:
+    """Describe the first difference in the version or in these slots. Return an empty text if there is none."""
+    figures = {slot: (each.capacity, each.remaining) for slot, each in found.slots.items()}
+    figures[WHOLE_POOL] = (found.capacity, found.remaining)
+    for slot in slots:
+        if figures.get(slot) != expected.slots[slot]:
+            name = slot or "the pool"
+            return f"{figures.get(slot)} as capacity and remaining of {name}, recomputed {expected.slots[slot]}"
+    if found.version != expected.version:
+        return f"version {found.version}, but the answers add up to {expected.version}"
+    return ""

@@ -9,17 +9,24 @@ from collections.abc import Sequence
 import msgspec
 
 from examples.capacity_service.replay.bookings import ABANDONED_HOLD_S
-from examples.capacity_service.replay.client import ConfirmAllAnswer, ReservationAnswer, Response, ServiceClient
+from examples.capacity_service.replay.client import (
+    ConfirmAllAnswer,
+    ReleaseAnswer,
+    ReservationAnswer,
+    Response,
+    ServiceClient,
+)
 
 __all__ = ["outcome_of_confirmation", "wait_for_expiry"]
 
 POLL_S = 0.25
 
 
-async def wait_for_expiry(client: ServiceClient, reservation_id: str, pool_id: str) -> None:
-    """Wait until the service has freed a hold. Raises ``RuntimeError`` if it does not, and ``GaveUp``.
+async def wait_for_expiry(client: ServiceClient, reservation_id: str, pool_id: str) -> int:
+    """Wait until the service has freed a hold, and return a version of its pool that includes the expiry.
 
-    The error ends the replay, which would otherwise wait this long for each of thousands of holds.
+    Raises ``GaveUp``, and ``RuntimeError`` if the hold stays. The error ends the replay, which would otherwise wait
+    this long for each of thousands of holds.
     """
     until_s = time.perf_counter() + ABANDONED_HOLD_S + client.patience_s
     while True:
@@ -27,10 +34,22 @@ async def wait_for_expiry(client: ServiceClient, reservation_id: str, pool_id: s
         if answer.ok:
             found = msgspec.json.decode(answer.body, type=ReservationAnswer)
             if found.status == "expired" and found.held == 0:
-                return
+                return await _version_after(client, reservation_id, pool_id)
         if not answer.ok or time.perf_counter() > until_s:
             raise RuntimeError(f"The hold {reservation_id} should have expired, but its look-up is {answer.described}")
         await asyncio.sleep(POLL_S)
+
+
+async def _version_after(client: ServiceClient, reservation_id: str, pool_id: str) -> int:
+    """The release of an expired hold frees nothing, and answers with the pool's version."""
+    body = {"reservation_id": reservation_id}
+    key = "after-expiry-" + reservation_id.partition("~")[2]
+    answer = await client.post("/rpc/release", body, key=key, pool_id=pool_id)
+    if answer.ok:
+        release = msgspec.json.decode(answer.body, type=ReleaseAnswer)
+        if not release.released:
+            return release.version
+    raise RuntimeError(f"The hold {reservation_id} has expired, but its release got {answer.described}")
 
 
 def outcome_of_confirmation(answer: Response, reservation_ids: Sequence[str], *, atomic: bool) -> str:

@@ -5,7 +5,7 @@ meet three conditions, even while nodes fail:
 
 - It shows every write that was acknowledged more than ``as_of.oldest_source_ms`` before the query.
 - A pool's version never decreases at a running node.
-- A pool's remaining units equal those in the answer to the write with the same version.
+- A pool's remaining units are those of its history at that version. ``history`` checks that after the replay.
 """
 
 from __future__ import annotations
@@ -17,19 +17,20 @@ from typing import NamedTuple
 
 import msgspec
 
-from examples.capacity_service.replay.client import ServiceClient, ShownAnswer
+from examples.capacity_service.replay.client import AvailabilityAnswer, ServiceClient
+from examples.capacity_service.replay.history import Entry, Histories, Kind
 
 __all__ = ["AvailabilityBody", "Reads", "Unanswered"]
 
 POOLS_PER_READ = 8
 POOLS_REMEMBERED = 1_000
-VERSIONS_REMEMBERED = 64
 
 
 class AvailabilityBody(msgspec.Struct, frozen=True):
     """The body of ``POST /rpc/availability``."""
 
     pool_ids: list[str]
+    slots: tuple[str, ...] | None = None
 
 
 class Unanswered(NamedTuple):
@@ -40,23 +41,24 @@ class Unanswered(NamedTuple):
     ended_s: float
 
 
-class _Written:
-    """One pool's state, according to the answers to its writes."""
+class _Written(NamedTuple):
+    """The newest write of a pool that has been acknowledged."""
 
-    __slots__ = ("answered_s", "remaining", "version")
-
-    def __init__(self) -> None:
-        self.version = 0
-        self.answered_s = 0.0
-        self.remaining: OrderedDict[int, int] = OrderedDict()
-        """The remaining units at each of the latest versions."""
+    version: int
+    answered_s: float
 
 
 class Reads:
     """Sends ``per_command`` availability queries after each command, and checks their answers."""
 
     def __init__(
-        self, client: ServiceClient, urls: Sequence[str], *, per_command: int, differs: Callable[[str], None]
+        self,
+        client: ServiceClient,
+        urls: Sequence[str],
+        histories: Histories,
+        *,
+        per_command: int,
+        differs: Callable[[str], None],
     ) -> None:
         self.asked = 0
         self.unanswered: list[Unanswered] = []
@@ -65,25 +67,20 @@ class Reads:
         """The age that each answer reported."""
         self._client = client
         self._urls = list(urls)
+        self._histories = histories
         self._per_command = per_command
         self._differs = differs
         self._turn = 0
         self._written: OrderedDict[str, _Written] = OrderedDict()
         self._shown: dict[str, dict[str, int]] = {url: {} for url in self._urls}
 
-    def note(self, pool_id: str, version: int, remaining: int) -> None:
+    def note(self, pool_id: str, version: int) -> None:
         """Record a write that has just been acknowledged."""
-        written = self._written.get(pool_id)
-        if written is None:
-            written = self._written[pool_id] = _Written()
-            if len(self._written) > POOLS_REMEMBERED:
-                self._written.popitem(last=False)
+        if pool_id not in self._written or version > self._written[pool_id].version:
+            self._written[pool_id] = _Written(version, time.perf_counter())
         self._written.move_to_end(pool_id)
-        written.remaining[version] = remaining
-        if len(written.remaining) > VERSIONS_REMEMBERED:
-            written.remaining.popitem(last=False)
-        if version > written.version:
-            written.version, written.answered_s = version, time.perf_counter()
+        if len(self._written) > POOLS_REMEMBERED:
+            self._written.popitem(last=False)
 
     async def ask(self) -> None:
         """Send the queries that follow one command."""
@@ -93,7 +90,7 @@ class Reads:
 
     async def _ask_one(self, url: str) -> None:
         newest = [pool_id for pool_id, _ in zip(reversed(self._written), range(POOLS_PER_READ), strict=False)]
-        known = {pool_id: (self._written[pool_id].version, self._written[pool_id].answered_s) for pool_id in newest}
+        known = {pool_id: self._written[pool_id] for pool_id in newest}
         before = {pool_id: self._shown[url].get(pool_id, 0) for pool_id in newest}
         began_s = time.perf_counter()
         answer = await self._client.ask_once(url, "/rpc/availability", AvailabilityBody(newest))
@@ -104,12 +101,15 @@ class Reads:
             self._shown[url] = {}
             return
         self.latencies_s.append(time.perf_counter() - began_s)
-        read = msgspec.json.decode(answer.body, type=ShownAnswer)
+        read = msgspec.json.decode(answer.body, type=AvailabilityAnswer)
         age_ms = read.as_of.oldest_source_ms
         self.oldest_ms.append(age_ms)
-        shown = {pool.pool_id: (pool.version, pool.remaining) for pool in read.pools}
+        shown = {pool.pool_id: pool for pool in read.pools}
         for pool_id, (version, answered_s) in known.items():
-            here, remaining = shown.get(pool_id, (0, 0))
+            here = 0
+            if pool_id in shown:
+                here = shown[pool_id].version
+                self._histories.add(pool_id, Entry(here, Kind.SHOWN, shown[pool_id].remaining))
             if here < version and answered_s <= began_s - age_ms / 1000:
                 late_ms = (began_s - answered_s) * 1000
                 self._differs(
@@ -118,9 +118,4 @@ class Reads:
                 )
             if here < before[pool_id]:
                 self._differs(f"{url} shows {pool_id} at {here} after {before[pool_id]}")
-            expected = self._written[pool_id].remaining.get(here) if pool_id in self._written else None
-            if expected is not None and expected != remaining:
-                self._differs(f"{url} shows {remaining} remaining of {pool_id} at {here}; its write said {expected}")
-        seen = self._shown[url]
-        for pool_id, (version, _) in shown.items():
-            seen[pool_id] = max(version, seen.get(pool_id, 0))
+            self._shown[url][pool_id] = max(here, self._shown[url].get(pool_id, 0))
