@@ -22,12 +22,14 @@ _MOVE_IN_SQLITE: Final = """
 _MOVE_IN_POSTGRES: Final = """
     UPDATE actorkit_cursor AS stored SET position = moved.until, digest = moved.digest, mover = moved.mover
     FROM (
-        SELECT asked.* FROM unnest($1::text[], $2::int[], $3::int[], $4::bigint[], $5::bigint[], $6::text[], $7::text[])
-            AS asked(name, version, shard, position, until, digest, mover)
+        SELECT asked.* FROM unnest(
+            $1::text[], $2::text[]::int[], $3::text[]::int[], $4::text[]::bigint[], $5::text[]::bigint[],
+            $6::text[], $7::text[]) AS asked(name, version, shard, position, until, digest, mover)
         JOIN actorkit_cursor USING (name, version, shard, position)
         ORDER BY name, shard FOR NO KEY UPDATE OF actorkit_cursor) AS moved
     WHERE (stored.name, stored.version, stored.shard) = (moved.name, moved.version, moved.shard)"""
-"""Locks the cursors in order, so that two processes cannot deadlock."""
+"""Locks the cursors in order, so that two processes cannot deadlock. Numbers are sent as text, because asyncpg looks up
+other array types on each new connection, which takes 10 ms."""
 _READ_MOVED: Final = (
     sa.select(
         CURSOR.c.name,
@@ -162,7 +164,7 @@ async def move_cursors(db: AsyncConnection, batches: Mapping[Progress, Sequence[
         for shard, after, last, _ in pages
     ]
     if db.dialect.name == "postgresql":
-        await db.exec_driver_sql(_MOVE_IN_POSTGRES, tuple(zip(*rows, strict=True)))
+        await db.exec_driver_sql(_MOVE_IN_POSTGRES, tuple([*map(str, column)] for column in zip(*rows, strict=True)))
     else:
         await db.exec_driver_sql(_MOVE_IN_SQLITE, rows)
     # A statement of its own, so that it sees what the cursors' last holder has committed.
