@@ -141,11 +141,9 @@ class ActorSystem:
         operations: The `host:port` of the HTTP server for health checks, metrics and inspection, such as
             `127.0.0.1:9180`. Defaults to the environment variable `ACTORKIT_OPERATIONS`. If that is unset, or the value
             is empty, there is no server. If the port is taken, a free one is used and advertised.
-        operations_access: Who may view the operations port without the journal's token: `"local"` for clients on this
-            machine, or `"token"` for nobody. Use `"token"` behind a proxy or a service mesh. Defaults to the
-            environment variable `ACTORKIT_OPERATIONS_ACCESS`, and else to `"local"`.
         console: Whether the operations port serves the web console at `/console`: `"on"`, `"read-only"` or `"off"`.
-            Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`.
+            Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`. If standard output is a
+            terminal, the node prints a link there that signs you in.
         settings: Limits and timeouts.
         clock: Replaces the system clock, for tests.
         randomness: Replaces the random source, for tests.
@@ -174,7 +172,6 @@ class ActorSystem:
         tls: TlsContexts | None = None,
         labels: dict[str, str] | None = None,
         operations: str | None = None,
-        operations_access: Literal["local", "token"] | None = None,
         console: Literal["on", "read-only", "off"] | None = None,
         settings: SystemSettings = SystemSettings(),  # noqa: B008 - frozen
         clock: Clock | None = None,
@@ -185,7 +182,6 @@ class ActorSystem:
         from actorkit.assembly import NodeOptions, store_for
         from actorkit.cluster.tasks import tasks_by_name
         from actorkit.journal.standby import StandbyWatch
-        from actorkit.operations.guard import checked_access
         from actorkit.persistence.handling.services import Counters
 
         clock = clock or SystemClock()
@@ -217,7 +213,6 @@ class ActorSystem:
             tls=tls,
             labels={} if labels is None else labels,
             operations=operations,
-            operations_access=checked_access(operations_access or variable("ACTORKIT_OPERATIONS_ACCESS") or "local"),
             make_console=None if self._console == "off" else self._make_console,
             clock=clock,
             randomness=randomness,

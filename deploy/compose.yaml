@@ -26,7 +26,6 @@ x-node: &node
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@postgres/capacity
     # For the health check, which needs no token, and for Prometheus, which sends it.
     ACTORKIT_OPERATIONS: 0.0.0.0:9180
-    ACTORKIT_OPERATIONS_ACCESS: token
   expose: ["9180"]
   depends_on:
     setup:

@@ -123,9 +123,6 @@ spec:
             # For the probes, which need no token, and for Prometheus, which sends it.
             - name: ACTORKIT_OPERATIONS
               value: "*:9180"
-            # Also from loopback, where the requests of a service mesh arrive.
-            - name: ACTORKIT_OPERATIONS_ACCESS
-              value: token
           ports:
             - name: http
               containerPort: 8080

@@ -26,7 +26,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
-from actorkit.operations.guard import CONSOLE, Access, Guard
+from actorkit.operations.guard import CONSOLE, Guard
 from actorkit.operations.members import living_members
 from actorkit.operations.partitions import surveyed
 from actorkit.operations.port import listen_on
@@ -63,27 +63,14 @@ _SHUTDOWN_S: Final = 1.0
     metavar="HOST:PORT",
     default="127.0.0.1:9190",
     show_default=True,
-    help="The console's address. If the port is taken, a free one is used. Other machines need the journal's token.",
-)
-@click.option(
-    "--operations-access",
-    "access",
-    cls=TidyOption,
-    type=click.Choice(("local", "token")),
-    default="local",
-    show_default=True,
-    envvar="ACTORKIT_OPERATIONS_ACCESS",
-    show_envvar=True,
-    help="Who may view the console without the token: browsers on this machine, or nobody.",
+    help="The console's address. If the port is taken, a free one is used.",
 )
 @click.option("--read-only", is_flag=True, help="Turn off all actions.")
-def console(
-    journal: str, modules: tuple[str, ...], databases: tuple[str, ...], listen: str, access: Access, read_only: bool
-) -> None:
+def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], listen: str, read_only: bool) -> None:
     """Serve the web console for a journal.
 
     It works whether or not nodes are running. Each node also serves the console at /console on its operations port.
-    Actions need the token that `actorkit journal token` prints.
+    On a terminal, it prints a link that signs you in. Elsewhere, sign in with the output of `actorkit journal token`.
     """
     import_modules(modules)
 
@@ -107,7 +94,8 @@ def console(
                 databases=lambda: engines,
                 read_only=read_only or is_standby,
             )
-            app = Guard(store, access, has_console=True).application()
+            guard = Guard(store, has_console=True)
+            app = guard.application()
             app.router.add_get("/", _to_console)
             app.router.add_route("*", "/{path:.+}", Console(host).handle)
             runner = web.AppRunner(app, access_log=None, shutdown_timeout=_SHUTDOWN_S)
@@ -116,10 +104,11 @@ def console(
             for number in (signal.SIGINT, signal.SIGTERM):
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
             try:
-                address = await listen_on(runner, listen)
+                guard.address = await listen_on(runner, listen)
             except OSError as error:
                 raise click.ClickException(f"Cannot listen on {listen}: {error}. Change --listen.") from error
-            click.echo(f"The console is at http://{address}/console. Stop it with Ctrl-C.")
+            click.echo(f"The console is at http://{guard.address}/console. Stop it with Ctrl-C.")
+            guard.print_link("the console")
             await stopped.wait()
 
     with_journal(journal, serve)

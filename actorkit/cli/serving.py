@@ -94,12 +94,6 @@ def member_options(command: F) -> F:
             "used. An empty value turns it off.",
         ),
         env_option(
-            "--operations-access",
-            type=click.Choice(("local", "token")),
-            default="local",
-            help="Who may view the operations port without the token: clients on this machine, or nobody.",
-        ),
-        env_option(
             "--log-level",
             type=click.Choice(_LEVELS, case_sensitive=False),
             default="info",
@@ -155,7 +149,7 @@ def pop_member_options(options: dict[str, Any], defaults: SystemSettings = _DEFA
         _log.warning("node.unknown_variable", variable=name, did_you_mean=similar)
     config = current_config()
     checked_settings(config, defaults)
-    arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations", "operations_access")}
+    arguments = {name: options.pop(name) for name in ("name", "listen", "advertise", "operations")}
     for name in ("listen", "operations"):
         if arguments[name]:
             check_address(name)

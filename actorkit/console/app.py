@@ -58,7 +58,7 @@ class Console:
 
     async def _page(self, request: web.Request) -> web.StreamResponse:
         visitor = request[VISITOR]
-        page = Page(request, self._source, visitor.signer, visitor.session, visitor.may_view, {})
+        page = Page(request, self._source, visitor.signer, visitor.session, {})
         try:
             return await self._dispatch(page)
         except PageError as error:
@@ -84,11 +84,8 @@ class Console:
             raise PageError(404, "There is no such page", "Check the address, or choose a section from the menu.")
         if method == "POST" and is_cross_site(request.headers):
             raise PageError(403, "Request blocked", "The form was sent by a page of another site.")
-        if route.access == "act":
-            if page.actions_problem:
-                raise PageError(403, "Actions are turned off", page.actions_problem)
-            if page.session is None:
-                raise PageError(403, "Sign in first", "Actions need the journal's token. Nothing was changed.")
+        if route.access == "act" and page.actions_problem:
+            raise PageError(403, "Actions are turned off", page.actions_problem)
         page.parameters = await _parameters(request, _SIGN_IN_MAX_BYTES if route.access == "open" else _FORM_MAX_BYTES)
         if route.access == "open":
             return await route.handler(page)

@@ -12,7 +12,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from actorkit.console.rendering import templates, url
+from actorkit.console.rendering import templates
 from actorkit.console.source import Source
 from actorkit.errors import InvalidId
 from actorkit.ids import PersistenceId
@@ -64,7 +64,7 @@ class PageError(Exception):
 
 
 class Route(NamedTuple):
-    """A handler, and who may call it: anyone, a viewer, or a signed-in person with a CSRF token."""
+    """A handler, and who may call it: anyone, a signed-in person, or one who also sends a CSRF token."""
 
     method: Literal["GET", "POST"]
     path: str
@@ -89,7 +89,6 @@ class Page:
     source: Source
     signer: Signer
     session: Session | None
-    may_view: bool
     parameters: dict[str, list[str]]
     """The query of a GET, or the form of a POST."""
     survey: Survey = field(default_factory=lambda: Survey([], {}))
@@ -100,7 +99,7 @@ class Page:
         """Why nobody can act in this console; empty if signed-in people can."""
         if self.source.host.read_only:
             return "This console is read-only."
-        return "" if self.source.store.secret else "Actions need a token, and an in-memory journal has none."
+        return ""
 
     @property
     def csrf_token(self) -> str:
@@ -158,9 +157,6 @@ class Page:
             some = [str(target) for target in targets[begin : begin + _LOGGED_AT_ONCE]]
             who, address = self.session.name, self.request.remote
             _log.warning("console.action", who=who, address=address, action=action, targets=some, **details)
-
-    def sign_in_url(self) -> str:
-        return url("/sign-in", next=self.request.raw_path if self.request.method != "POST" else None)
 
     def render(self, template: str, /, status: int = 200, **values: Any) -> web.Response:
         notice = _NOTICES.get(self.text("done"), "")

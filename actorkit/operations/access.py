@@ -10,21 +10,23 @@ import hmac
 import secrets
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import Final
 from urllib.parse import urlsplit
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
+_PROCESS_SECRET: Final = secrets.token_bytes(32)
+"""Stands in for the secret of a single-process journal, which has none."""
+
 
 def operator_token(secret: bytes, salt: int = 0) -> str:
-    """Return the bearer token of a journal's nodes. It is empty for a single-process journal, which has no secret."""
-    if not secret:
-        return ""
+    """Return the bearer token of a journal's nodes."""
     purpose = b"actorkit operations"
     if salt:
         purpose += b" %d" % salt
-    return hmac.digest(secret, purpose, "sha256").hex()
+    return hmac.digest(secret or _PROCESS_SECRET, purpose, "sha256").hex()
 
 
 async def read_token(store: Store) -> str:

@@ -1,23 +1,26 @@
 """The one guard in front of every route of the operations port and of ``actorkit console``.
 
-The health checks and the sign-in page are open. Everything else needs the token, except that a client on this machine
-may view. The guard also bounds the size of answers, and turns errors into problem details.
+The health checks and the sign-in page are open, and so are the metrics of a port that listens on loopback. Everything
+else needs the token, or a session. The guard also bounds the size of answers, and turns errors into problem details.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
+import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 import structlog
-from aiohttp import HttpVersion11, web
+from aiohttp import web
 
 from actorkit._util.tasks import Tasks, log_crash
-from actorkit.errors import ActorkitError, ConfigurationError, JournalError
+from actorkit.errors import ActorkitError, JournalError
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.operations.access import is_foreign_page, is_local, is_token, read_token
 from actorkit.operations.sessions import Session, Signer
@@ -25,7 +28,6 @@ from actorkit.problems import Problem
 
 _log = structlog.get_logger("actorkit.operations")
 
-Access: TypeAlias = Literal["local", "token"]
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 ANSWER_MAX_BYTES: Final = 16 << 20
@@ -37,7 +39,7 @@ _TOKEN_POLL_S: Final = 2.0
 _SIGN_IN: Final = f"{CONSOLE}/sign-in"
 _OPEN: Final = frozenset({LIVE, READY, _SIGN_IN, f"{CONSOLE}/sign-out"})
 _STATIC: Final = f"{CONSOLE}/static/"
-_PROXY_HEADERS: Final = ("forwarded", "via", "x-forwarded-", "x-real-ip")
+_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - nothing listens here
 _BEARER: Final = Session("bearer token", 0, "bearer")
 """Stands for a request with the token in its header."""
 
@@ -47,28 +49,46 @@ class Visitor(NamedTuple):
 
     session: Session | None
     """Set if the client has shown the token, in this request or at sign-in."""
-    may_view: bool
     signer: Signer
+    guard: Guard
 
 
 VISITOR: Final = web.RequestKey("visitor", Visitor)
 
 
-def checked_access(given: str) -> Access:
-    """Return the access mode. Raise ``ConfigurationError`` for a typo, which must not leave the port too open."""
-    if given not in ("local", "token"):
-        raise ConfigurationError("operations_access= or ACTORKIT_OPERATIONS_ACCESS must be 'local' or 'token'.")
-    return "local" if given == "local" else "token"
-
-
 class Guard:
     """Decides who may use a server of one journal."""
 
-    def __init__(self, store: Store, access: Access, *, has_console: bool) -> None:
+    def __init__(self, store: Store, *, has_console: bool) -> None:
+        self.address = ""
+        """The ``host:port`` on which the server listens, once it does."""
         self._store = store
         self._signer = Signer("")
-        self._access = access
         self._has_console = has_console
+        self._link_nonce = secrets.token_hex(16)
+        self._signed_out: dict[str, int] = {}
+        """The nonce of each session that has ended early, with the time at which it expires anyway."""
+
+    def print_link(self, name: str) -> None:
+        """On a terminal, print a link that signs in, until this server stops or the token changes."""
+        if not self._has_console or not os.isatty(1):
+            return
+        host, _, port = self.address.rpartition(":")
+        link = f"http://{_LOOPBACK_OF.get(host, host)}:{port}{_SIGN_IN}?link={self._signer.link_key(self._link_nonce)}"
+        # Not through sys.stdout, which some frameworks redirect into their log.
+        with suppress(OSError):
+            os.write(1, f"Sign in to {name}: {link}\n".encode())
+
+    def is_link_key(self, shown: str) -> bool:
+        return is_token(f"Bearer {shown}", self._signer.link_key(self._link_nonce))
+
+    async def sign_out(self, session: Session) -> None:
+        """End a session here at once, and on other servers at their next poll.
+
+        After a ``JournalError``, this server's polls keep trying to store the sign-out.
+        """
+        self._signed_out[session.nonce] = session.expires_s
+        await self._share_sign_outs()
 
     def application(self) -> web.Application:
         """An application without routes. The guard runs before any route or middleware that is added to it."""
@@ -77,8 +97,8 @@ class Guard:
         return app
 
     async def _with_token(self, _: web.Application) -> AsyncIterator[None]:
-        """Read the token before the first request, and follow its rotations until the server stops."""
-        self._signer = Signer(await read_token(self._store))
+        """Read the token before the first request, and follow rotations and sign-outs until the server stops."""
+        await self._refresh()
         tasks = Tasks("actorkit.token", log_crash)
         tasks.keep_running(self._follow_token)
         yield
@@ -89,7 +109,24 @@ class Guard:
             await asyncio.sleep(_TOKEN_POLL_S)
             # Operators need the port most while the journal is away, so the last token stays valid.
             with suppress(JournalError):
-                self._signer = Signer(await read_token(self._store))
+                await self._refresh()
+
+    async def _refresh(self) -> None:
+        self._signer = Signer(await read_token(self._store))
+        await self._share_sign_outs()
+
+    async def _share_sign_outs(self) -> None:
+        """Learn the sign-outs of other servers, and store those that the journal lacks."""
+        part = parts_of(self._store).token_salt
+        stored: dict[str, int] = {}
+        if part is not None:
+            stored = await part.read_sign_outs()
+        now_s = int(time.time())
+        known = self._signed_out | stored
+        self._signed_out = {nonce: expires_s for nonce, expires_s in known.items() if expires_s > now_s}
+        if part is not None:
+            for nonce in self._signed_out.keys() - stored.keys():
+                await part.add_sign_out(nonce, known[nonce], now_s=now_s)
 
     @web.middleware
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -116,20 +153,17 @@ class Guard:
         session = _BEARER if is_token(headers.get("Authorization", ""), self._signer.token) else None
         if session is None and is_page:
             session = self._signer.session_of(request.cookies.get(self._signer.cookie_name, ""), time.time())
-        is_near = self._access == "local" and _is_on_loopback(request) and not _names_a_proxy(request)
+        if session is not None and session.nonce in self._signed_out:
+            session = None
+        request[VISITOR] = Visitor(session, self._signer, self)
+        if session is not None or path.rstrip("/") in _OPEN or path.startswith(_STATIC):
+            return None
         is_foreign = is_foreign_page(headers.get("Host", ""), headers.get("Origin"))
-        may_view = session is not None or (is_near and not is_foreign and not _looks_proxied(request))
-        request[VISITOR] = Visitor(session, may_view, self._signer)
-        # The console posts forms that only view. It checks the session and the CSRF token of those that act.
-        views = is_page or request.method in ("GET", "HEAD")
-        if session is not None or (may_view and views) or path.rstrip("/") in _OPEN or path.startswith(_STATIC):
+        if path == "/metrics" and is_local(self.address) and not is_foreign:
             return None
         if is_page:
             after = "" if request.method == "POST" else f"?next={quote(request.raw_path, '/:', errors='replace')}"
             return web.Response(status=303, headers={"Location": _SIGN_IN + after, "Cache-Control": "no-store"})
-        if views and is_near and is_foreign:
-            detail = "Without the token, this port accepts only a loopback name in Host, and no page of another site."
-            raise Problem(403, "forbidden", detail)
         detail = "Send the operator token in the header Authorization: Bearer. `actorkit journal token` prints it."
         raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
 
@@ -137,21 +171,6 @@ class Guard:
 def bracketed(host: str) -> str:
     """Return a host as it is written before a port, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
-
-
-def _is_on_loopback(request: web.Request) -> bool:
-    ends = (request.get_extra_info(name) for name in ("sockname", "peername"))
-    return all(end and is_local(bracketed(end[0])) for end in ends)
-
-
-def _names_a_proxy(request: web.Request) -> bool:
-    return any(name.lower().startswith(_PROXY_HEADERS) for name in request.headers)
-
-
-def _looks_proxied(request: web.Request) -> bool:
-    """True for the marks of a proxy that adds no header: nginx speaks HTTP/1.0, and its ``$host`` has no port."""
-    has_port = request.headers.get("Host", "").rpartition(":")[2].isdigit()
-    return request.version < HttpVersion11 or not (has_port or request.get_extra_info("sockname")[1] == 80)
 
 
 def _bounded(response: web.StreamResponse) -> web.StreamResponse:

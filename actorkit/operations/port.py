@@ -27,7 +27,7 @@ from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.exposition import collected, rendered
-from actorkit.operations.guard import CONSOLE, LIVE, READY, Access, Guard, Handler, bracketed
+from actorkit.operations.guard import CONSOLE, LIVE, READY, Guard, Handler, bracketed
 from actorkit.operations.history import history_page
 from actorkit.operations.members import members_of, shards_of
 from actorkit.operations.metrics import Measured, NodeMetrics
@@ -73,9 +73,7 @@ class Operated(Measured, Protocol):
 class OperationsPort:
     """The port of one node, from ``open`` to ``close``."""
 
-    def __init__(
-        self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None, access: Access = "local"
-    ) -> None:
+    def __init__(self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None) -> None:
         """Called by the task that starts the node, once its store is open. ``console`` is called in a thread, at the
         first request for the web console."""
         self._node_is_started = False
@@ -91,7 +89,8 @@ class OperationsPort:
         self._histories = Turns()
         # Not the loop's default executor, which the program may have filled.
         self._encoders = ThreadPoolExecutor(2, "actorkit-operations")
-        app = Guard(node.store, access, has_console=console is not None).application()
+        self._guard = Guard(node.store, has_console=console is not None)
+        app = self._guard.application()
         app.middlewares.append(self._check_node)
         for prefix in ("", _NAMED):
             app.router.add_get(prefix + LIVE, self._live)
@@ -112,14 +111,15 @@ class OperationsPort:
 
         Raises ``ConfigurationError`` if the address is invalid, and ``OSError`` if it cannot be bound.
         """
-        bound = await listen_on(self._runner, address)
-        _log.info("operations.listening", address=bound)
-        return bound
+        self._guard.address = await listen_on(self._runner, address)
+        _log.info("operations.listening", address=self._guard.address)
+        return self._guard.address
 
     def node_started(self) -> None:
         """Until this call, the port answers that the node is starting."""
         self._node_is_started = True
         self._activity.start()
+        self._guard.print_link(f"the console of {self._node.node.name}")
 
     async def close(self) -> None:
         self._activity.stop()

@@ -44,6 +44,10 @@ class Signer:
         session = msgspec.json.decode(urlsafe_b64decode(body + "=="), type=Session)
         return session if now_s < session.expires_s else None
 
+    def link_key(self, nonce: str) -> str:
+        """The secret in a server's sign-in link. It does not reveal the token."""
+        return self._sign("link", nonce)[:32]
+
     def csrf_token(self, session: Session) -> str:
         return self._sign("csrf", session.nonce)
 

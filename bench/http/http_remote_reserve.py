@@ -6,13 +6,15 @@ through the first node and through the second one, which calls the first.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import statistics
 import time
-import urllib.request
 from typing import Any
 
 from actorkit.ids import shard_of
+from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.urls import journal_from_url
 from bench.http.servers import CONNECTIONS, free_port, load, post, process
 from bench.measure import result, scratch
 
@@ -23,14 +25,22 @@ TARGET = 0.6
 SPREAD_MAX_S = 30.0
 
 
-def _shards_of(port: int, name: str) -> tuple[set[int], int]:
+async def _shards(journal: str) -> list[ShardStatus]:
+    store = journal_from_url(journal)
+    await store.open(None)
+    try:
+        return await store.status()
+    finally:
+        await store.close()
+
+
+def _shards_of(journal: str, name: str) -> tuple[set[int], int]:
     """Those of the node, and how many there are; once it has given away its neighbour's."""
     give_up_s = time.monotonic() + SPREAD_MAX_S
     while time.monotonic() < give_up_s:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/cluster/shards") as response:
-            shards = json.load(response)["shards"]
-        owned = {each["shard"] for each in shards if each["owner"].partition("#")[0] == name}
-        if len(owned) <= 0.6 * len(shards) and all(each["owner"] for each in shards):
+        shards = asyncio.run(_shards(journal))
+        owned = {each.shard for each in shards if each.owner.partition("#")[0] == name}
+        if len(owned) <= 0.6 * len(shards) and all(each.owner for each in shards):
             return owned, len(shards)
         time.sleep(0.1)
     raise RuntimeError("the shards were not spread over both nodes")
@@ -38,7 +48,7 @@ def _shards_of(port: int, name: str) -> tuple[set[int], int]:
 
 def run() -> dict[str, Any]:
     """The medians of interleaved rounds."""
-    ports, operations = (free_port(), free_port()), free_port()
+    ports = free_port(), free_port()
     local: list[dict[str, float]] = []
     remote: list[dict[str, float]] = []
     with scratch() as directory:
@@ -47,12 +57,12 @@ def run() -> dict[str, Any]:
         def node(number: int) -> Any:
             return process(
                 *("examples.capacity_service", "node", "--name", f"n{number}", "--http", f"127.0.0.1:{ports[number]}"),
-                *("--journal", journal, "--operations", f"127.0.0.1:{operations}"),
+                *("--journal", journal),
                 port=ports[number],
             )
 
         with node(0), node(1):
-            owned, shards = _shards_of(operations, "n0")
+            owned, shards = _shards_of(journal, "n0")
             names = (f"pool-{number}" for number in range(100 * POOLS))
             pools = [name for name in names if shard_of(f"pool/{name}", shards) in owned][:POOLS]
             bodies = [{"pool_id": pool, "quantity": 1} for pool in pools]

@@ -26,6 +26,7 @@ from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, c
 from actorkit.console.rendering import url
 from actorkit.ids import shard_of
 from actorkit.journal.engine.positions import POSITION_BITS
+from actorkit.operations.access import read_token
 from actorkit.persistence.records import Metadata, encode_metadata
 from bench.measure import result, scratch
 
@@ -99,9 +100,10 @@ async def _measure(directory: Path, rows: int, events: int, refreshes: int) -> l
         await system.get(shipment, "first")()
     _fill(directory / "console.db", rows, events)
     async with ActorSystem(journal, operations="127.0.0.1:0") as system, aiohttp.ClientSession() as session:
+        bearer = {"Authorization": f"Bearer {await read_token(system.store)}"}
 
         async def get(path: str) -> None:
-            async with session.get(system.console_url.removesuffix("/console") + path) as response:
+            async with session.get(system.console_url.removesuffix("/console") + path, headers=bearer) as response:
                 assert response.status == 200, await response.text()
                 await response.read()
 

@@ -50,7 +50,6 @@ x-node: &node
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@db0:5432,db0-standby:5432/capacity
     # For the health check, which needs no token, and for Prometheus, which sends it.
     ACTORKIT_OPERATIONS: 0.0.0.0:9180
-    ACTORKIT_OPERATIONS_ACCESS: token
   expose: ["9180"]
   depends_on:
     # A node that started first would create a journal of one database.

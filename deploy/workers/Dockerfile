@@ -19,6 +19,5 @@ COPY examples/thumbnails examples/thumbnails
 COPY deploy/workers/start_jobs.py start_jobs.py
 # Health checks need no token. Metrics and the console do.
 ENV ACTORKIT_OPERATIONS=0.0.0.0:9180
-ENV ACTORKIT_OPERATIONS_ACCESS=token
 EXPOSE 9180
 ENTRYPOINT ["actorkit"]

@@ -50,7 +50,8 @@ async def main() -> None:
     stays, operations = _stays(), os.environ.get("ACTORKIT_OPERATIONS", "127.0.0.1:9180")
     last = max(stay.arrival + timedelta(days=stay.nights) for stay in stays)
     with tempfile.TemporaryDirectory() as directory:
-        async with ActorSystem(f"sqlite:///{directory}/hotel.db", name="hotel", operations=operations) as system:
+        journal = f"sqlite:///{directory}/hotel.db"
+        async with ActorSystem(journal, name="hotel", operations=operations) as system:
             for day in range((last - _WEEK[0]).days + 1):
                 await system.get(Night, str(_WEEK[0] + timedelta(days=day))).open(_ROOMS)
             await _book(system, stays)
@@ -58,7 +59,8 @@ async def main() -> None:
                 await asyncio.sleep(0.1)
             for night in _WEEK:
                 await system.get(night_audit, str(night)).start()
-            print(f"{len(stays)} bookings are in. Open {system.console_url} and stop with Ctrl-C.", flush=True)
+            print(f"{len(stays)} bookings are in, and the console is at {system.console_url}. Stop with Ctrl-C.")
+            print(f"Sign in with the link above, or with the output of: actorkit journal token {journal}", flush=True)
             await asyncio.Event().wait()
 
 

@@ -22,7 +22,9 @@ from click.testing import CliRunner
 from actorkit.cli.main import main
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import PROJECT, spawn
+from tests.operations.notes import ask
 from tests.processes.ports import free_port
+from tests.replication.kit import cli
 
 pytestmark = pytest.mark.slow
 
@@ -111,11 +113,12 @@ async def test_the_command_line_wins_then_the_environment_then_the_file(tmp_path
     operations = f"127.0.0.1:{free_port()}"
     async with node("--remoting", remoting, "--operations", operations, cwd=tmp_path, env=env) as running:
         assert running.name == "from-env"
-        port = Running(running.process, "", f"http://{operations}", running.session)
-        (member,) = (await port.get("/cluster/members"))[1]["members"]
+        token = await cli("journal", "token", f"sqlite:///{tmp_path}/c.db")
+        bearer = {"Authorization": f"Bearer {token.stdout.strip()}"}
+        (member,) = (await ask(operations, "/cluster/members", bearer)).json["members"]
         assert (member["name"], member["remoting"]) == ("from-env", remoting)
         assert member["http"] == running.url.removeprefix("http://")
-        assert len((await port.get("/cluster/shards"))[1]["shards"]) == 4
+        assert len((await ask(operations, "/cluster/shards", bearer)).json["shards"]) == 4
         assert (await running.stop()).status == 0
     assert [file.name for file in databases(tmp_path)] == ["c.db"]
 
@@ -130,9 +133,10 @@ async def test_a_relative_journal_lies_in_the_working_directory(tmp_path: Path) 
 async def test_who_operates_it_has_an_address_of_their_own(tmp_path: Path) -> None:
     operations = f"127.0.0.1:{free_port()}"
     async with node("--http", "127.0.0.1:0", "--operations", operations, cwd=tmp_path) as running:
-        for path in ("/health/live", "/health/ready", "/metrics", "/cluster/members", "/cluster/shards"):
+        for path in ("/health/live", "/health/ready", "/metrics"):
             async with running.session.get(f"http://{operations}{path}") as response:
                 assert response.status in ((200, 503) if path == "/health/ready" else (200,))
+        assert (await ask(operations, "/cluster/members")).status == 401
         assert (await running.stop()).status == 0
 
 

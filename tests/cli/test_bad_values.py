@@ -81,7 +81,6 @@ REFUSED = [
     ("leave_delay_s", "nan", "seconds", NODES),
     ("grace_s", "nan", "seconds", POOLS),
     ("log_level", SECRET, "debug, info", MEMBERS),
-    ("operations_access", SECRET, "local, token", MEMBERS),
     ("tls_key", f"-----BEGIN PRIVATE KEY-----\n{SECRET}", "readable file", MEMBERS),
     ("tls_key", "actorkit.toml", "together", MEMBERS),
     # A start finds these when it opens the journal or the port.
@@ -110,7 +109,6 @@ ACCEPTED = [
     ("journal", "sqlite:///%24%7BSHOP%7D.db", "${SHOP}.db", None),
     ("name", "'n1'\r", "n1", None),
     ("listen", ' "127.0.0.1:9080" ', "127.0.0.1:9080", None),
-    ("operations_access", "token\r", "token", None),
     ("advertise", "127.0.0.1", "127.0.0.1:0", None),
     ("advertise", "::1", "[::1]:0", None),
     ("advertise", "127.0.0.1:9080", "127.0.0.1:9080", "random"),
@@ -343,8 +341,7 @@ def test_check_shows_no_record_of_a_secret_store(run, key):
 
 
 @pytest.mark.thorough
-def test_the_console_and_the_local_cluster_quote_no_wrong_variable(run):
-    assert "local, token" in run(("console",), "variable", "operations_access", SECRET).output
+def test_the_local_cluster_quotes_no_wrong_variable():
     result = CliRunner().invoke(main, ["demo"], env={"ACTORKIT_LOG_LEVEL": SECRET})
     assert result.exit_code == 2
     assert SECRET not in result.output

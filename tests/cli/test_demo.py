@@ -65,12 +65,14 @@ def test_the_wheel_runs_the_demo_and_a_node_outside_the_checkout(tmp_path: Path)
         assert replay.returncode == 0, replay.stderr
         assert "0 differences" in replay.stdout
         console = next(line for line in demo.stderr if "/console" in line).split()[-1]
+        token = finished([actorkit, "journal", "token", "sqlite:///capacity.db"], home, installed=True).stdout.strip()
         for url, expected in (
             (f"{console}/entities", b"pool"),
             (f"{console}/static/console.css", b".timeline"),
             (urls[0], b"<h1>Capacity service"),
         ):
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as page:
+            request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as page:
                 assert expected in page.read()
         psutil.Process(demo.pid).children()[0].terminate()
         assert f"start it again with: {actorkit} demo node --name n" in next(x for x in demo.stderr if "again" in x)

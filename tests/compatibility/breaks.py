@@ -53,6 +53,11 @@ INTENDED = {
         r"setting SystemSettings\.workflows\.keys_by_arguments: is gone",
     ],
     "`--pools` is gone": [r"cli capacity_service replay --pools: is gone"],
+    "`operations_access` is gone": [
+        _parameters("ActorSystem", "operations_access"),
+        r"cli [\w ]+ --operations-access( \$ACTORKIT_OPERATIONS_ACCESS)?: is gone",
+        r"environment ACTORKIT_OPERATIONS_ACCESS: is gone",
+    ],
     "`newest_first` is gone": [_parameters(r"ActorSystem\.runs|RunListing", "newest_first")],
     "`actorkit.actor.Reason.MAILBOX_FULL` is gone": [_gone(r"Reason\.MAILBOX_FULL")],
     "`actorkit runs --older` is gone": [r"cli actorkit runs --older: is gone"],

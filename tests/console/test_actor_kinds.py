@@ -13,7 +13,7 @@ from actorkit.operations import NodeMetrics
 from actorkit.testing.systems import ALONE
 from tests.console.bank import HOSTILE, ConAccount
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
-from tests.console.visitor import Visitor, links
+from tests.console.visitor import Visitor, bearer, links
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -118,7 +118,7 @@ async def test_both_kinds_in_a_browser(system, tmp_path):
     await until(shows_all_sensors)
     origin = system.console_url.removesuffix("/console")
     async with chromium() as browser:
-        page, faults = await open_page(browser)
+        page, faults = await open_page(browser, extra_http_headers=bearer(system))
         for name, path in {"state-actor": url("/entity", id=ANN, version=1), "sharded": url("/cluster")}.items():
             await page.goto(origin + path)
             for size in (PHONE, LAPTOP):

@@ -334,7 +334,6 @@ async def a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster(bank
     async with process(bank.directory / "console.log", *command, "--listen", "127.0.0.1:0") as console:
         page, faults = await open_page(bank.browser)
         await page.goto(console.origin + url("/run", id="con_queue/last"))
-        await page.get_by_role("link", name="Sign in to act").click()
         await sign_in(page, bank.token)
         await page.get_by_role("link", name="Cancel…").click()
         await page.get_by_role("button", name="Cancel the run").click()

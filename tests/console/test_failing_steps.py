@@ -14,7 +14,7 @@ from actorkit.workflow.storage import failing
 from tests.cli.kit import command
 from tests.console.bank import HOSTILE
 from tests.console.kit import LAYOUT_FAULTS, PHONE, chromium, open_page, reaches, screenshots
-from tests.console.visitor import Visitor, links
+from tests.console.visitor import Visitor, bearer, links
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -81,7 +81,9 @@ async def test_a_laptop_shows_runs_without_scrolling(system, tmp_path):
         "failing-runs": url("/runs"),
     }
     async with chromium() as browser:
-        page, faults = await open_page(browser, viewport={"width": 1366, "height": 850})
+        page, faults = await open_page(
+            browser, extra_http_headers=bearer(system), viewport={"width": 1366, "height": 850}
+        )
         for name, path in pages.items():
             await page.goto(system.console_url.removesuffix(url()) + path)
             await page.screenshot(path=screenshots(tmp_path) / f"{name}.png")

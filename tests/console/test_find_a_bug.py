@@ -6,6 +6,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.console.kit import PROJECT, chromium, open_page, process, screenshots
+from tests.replication.kit import cli
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -34,7 +35,11 @@ async def test_the_console_alone_finds_the_planted_bug(tmp_path):
 
     async with chromium() as browser, process(tmp_path / "hotel.log", "-m", "examples.night_audit") as hotel:
         page, faults = await open_page(browser)
+        journal = (await hotel.process.stdout.readline()).decode().split()[-1]
         await page.goto(f"{hotel.origin}/console")
+        await page.get_by_label("Your name").fill("ann")
+        await page.get_by_label("Token").fill((await cli("journal", "token", journal)).stdout)
+        await page.get_by_role("button", name="Sign in").click()
         held = page.get_by_role("link", name="1 night_audit run is held")
         await expect(held).to_be_visible()
         await expect(page.get_by_role("img", name="Calls per second")).to_be_visible()

@@ -45,7 +45,7 @@ async def slowed(directory):
 async def test_the_console_sets_shows_and_resets_overrides(tmp_path):
     async with slowed(tmp_path) as (system, _):
         visitor, form = Visitor(system), {"limit": api.name, "scope": "total", "at_once": "0"}
-        assert (await visitor.post("/limit/override", form)).status in (401, 403)
+        assert (await Visitor(system, is_stranger=True).post("/limit/override", form)).status == 303
         await visitor.sign_in(PAGE)
         for wrong in {"at_once": ""}, {"per_second": "x"}, {"per_second": "nan"}, {"key": "a"}, {"scope": "key"}:
             assert (await visitor.post("/limit/override", form | wrong)).status == 400

@@ -30,7 +30,7 @@ from actorkit.projection import Projections
 from actorkit.queries.run_timeline import read_run
 from tests.console.bank import HOSTILE, SCHEDULES, ConAccount, ConTotals, con_buggy, con_order
 from tests.console.kit import fill, reaches
-from tests.console.visitor import Visitor, links
+from tests.console.visitor import Visitor, bearer, links
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.dependency("jinja2")]
@@ -270,7 +270,7 @@ async def test_an_action_is_logged_with_who_and_what(bank, visitor):
 @pytest.mark.thorough
 @pytest.mark.parametrize("path", ACTIONS)
 async def test_an_action_needs_the_token_a_csrf_token_and_our_own_origin(bank, visitor, path):
-    assert "Sign in first" in (await visitor.post(path)).text
+    assert (await Visitor(bank.system, is_stranger=True).post(path)).headers["Location"] == url("/sign-in")
     await visitor.sign_in()
     for headers in ({"Origin": "http://other.test"}, {"Sec-Fetch-Site": "same-site"}):
         assert "Request blocked" in (await visitor.post(path, headers=headers)).text
@@ -279,8 +279,9 @@ async def test_an_action_needs_the_token_a_csrf_token_and_our_own_origin(bank, v
     assert "The form has expired" in (await visitor.post(path)).text
 
 
-@pytest.mark.parametrize("headers", [{"Host": "rebound.test"}, {"X-Forwarded-For": "192.0.2.1"}])
-async def test_other_machines_and_names_view_only_with_the_token(bank, visitor, headers):
+@pytest.mark.parametrize("headers", [{}, {"Host": "rebound.test"}])
+async def test_a_visitor_views_only_with_the_token(bank, headers):
+    visitor = Visitor(bank.system, is_stranger=True)
     page = url("/entity", id="con-account/ann")
     answer = await visitor.get(page, headers)
     assert (answer.status, answer.headers["Location"]) == (303, url("/sign-in", next=page))
@@ -293,7 +294,7 @@ async def test_other_machines_and_names_view_only_with_the_token(bank, visitor, 
     assert answer.headers["Location"] == page
     assert "HttpOnly" in answer.headers["Set-Cookie"]
     assert (await visitor.get(page, headers)).status == 200
-    assert (await visitor.get("/cluster/activity", {"Host": "rebound.test"})).status == 403
+    assert (await visitor.get("/cluster/activity", headers)).status == 401
 
 
 @pytest.mark.parametrize("wanted", ["//other.test/console", "https://other.test", "/console/\r\nX: y", "/metrics"])
@@ -356,7 +357,10 @@ async def test_read_only_and_off(bank):
             assert "This console is read-only" in (await visitor.post(path)).text
     async with ActorSystem(operations="127.0.0.1:0", console="off") as system:
         address = (await until(lambda: _member(system))).labels["operations"]
-        async with aiohttp.ClientSession() as session, session.get(f"http://{address}/console") as response:
+        async with (
+            aiohttp.ClientSession(headers=bearer(system)) as session,
+            session.get(f"http://{address}/console") as response,
+        ):
             assert (system.console_url, response.status) == ("", 404)
     with pytest.raises(ConfigurationError, match="console= or ACTORKIT_CONSOLE must be 'on', 'read-only' or 'off'"):
         ActorSystem(console="readonly")

@@ -16,7 +16,7 @@ from actorkit.workflow.runner import open_step
 from tests.cli.kit import command
 from tests.console.bank import HOSTILE
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, reaches, screenshots
-from tests.console.visitor import Visitor, links
+from tests.console.visitor import Visitor, bearer, links
 from tests.support.waiting import until
 
 
@@ -143,7 +143,7 @@ async def test_the_pages_are_readable_on_a_laptop_and_a_phone(journal, tmp_path)
         "run-unserved": url("/run", id=UNSERVED),
     }
     async with chromium() as browser, busy(journal) as system:
-        page, faults = await open_page(browser)
+        page, faults = await open_page(browser, extra_http_headers=bearer(system))
         for name, path in pages.items():
             assert (await page.goto(system.console_url.removesuffix(url()) + path)).status == 200
             for size, scheme in ((PHONE, "dark"), (LAPTOP, "light")):

@@ -25,7 +25,7 @@ from tests.cli.kit import command
 from tests.console.bank import HOSTILE
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
 from tests.console.purses import Purse, purse_moves
-from tests.console.visitor import Visitor, links
+from tests.console.visitor import Visitor, bearer, links
 from tests.retention.kit import MovableClock
 from tests.support.waiting import until
 
@@ -194,7 +194,7 @@ async def test_the_pages_link_the_entities_and_keep_hostile_text_as_text(bank):
 async def test_a_browser_goes_from_a_run_to_its_transaction_and_through_its_entities(bank, tmp_path):
     origin = bank.system.console_url.removesuffix("/console")
     async with chromium() as browser:
-        page, faults = await open_page(browser)
+        page, faults = await open_page(browser, extra_http_headers=bearer(bank.system))
 
         async def check(name):
             assert printable(HOSTILE) in await page.locator("main").text_content()

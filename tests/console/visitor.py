@@ -11,10 +11,16 @@ from actorkit.console.rendering import url
 from actorkit.operations.access import operator_token
 
 
-class Visitor:
-    """A client that keeps cookies and does not follow redirects."""
+def bearer(system):
+    """The header with the token of a system's journal."""
+    return {"Authorization": f"Bearer {operator_token(system.store.secret)}"}
 
-    def __init__(self, system):
+
+class Visitor:
+    """A client that keeps cookies and does not follow redirects. Until it has a cookie, it sends the token."""
+
+    def __init__(self, system, *, is_stranger=False):
+        self._is_stranger = is_stranger
         self._origin = system.console_url.removesuffix("/console")
         self._system = system
         self.cookies = {}
@@ -35,6 +41,8 @@ class Visitor:
 
     async def _request(self, method, path, headers, data):
         address = URL(self._origin + path, encoded=True)
+        if not self.cookies and not self._is_stranger:
+            headers = bearer(self._system) | (headers or {})
         async with (
             aiohttp.ClientSession(cookies=self.cookies) as session,
             session.request(method, address, headers=headers, data=data, allow_redirects=False) as response,

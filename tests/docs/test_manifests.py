@@ -44,7 +44,6 @@ EXIT_S = 5
 
 def test_the_nodes_of_the_manifests_are_started_with_options_that_exist() -> None:
     variables = {f"ACTORKIT_{option.lstrip('-').upper().replace('-', '_')}" for option in OPTIONS}
-    variables.add("ACTORKIT_OPERATIONS_ACCESS")  # ActorSystem reads it; tests/alerts/test_deploy.py shows the effect
     [deployment] = [each for each in MANIFEST if each["kind"] == "Deployment"]
     [container] = deployment["spec"]["template"]["spec"]["containers"]
     nodes = [service for service in COMPOSE["services"].values() if "hostname" in service]

@@ -53,3 +53,8 @@ async def ask(address, path, headers=None, method="GET", version=aiohttp.HttpVer
         text = await response.text()
     parsed = json.loads(text) if text and response.content_type.endswith("json") else None
     return SimpleNamespace(status=response.status, headers=response.headers, text=text, json=parsed)
+
+
+async def get(started, path):
+    """Asks a ``node`` with its token."""
+    return await ask(started.address, path, started.bearer)

@@ -12,7 +12,7 @@ from prometheus_client import REGISTRY, Gauge, generate_latest
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.cli.main import main
 from actorkit.operations import guard, history
-from tests.operations.notes import Note, ask, node
+from tests.operations.notes import Note, get, node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -39,10 +39,10 @@ class Box(PersistentActor[Keys, Filled], name="port-box"):
             self.emit(Filled(each))
 
 
-async def pages(address, path):
-    found = [await ask(address, path)]
+async def pages(it, path):
+    found = [await get(it, path)]
     while found[-1].json["more"]:
-        found.append(await ask(address, f"{path}?after={found[-1].json['events'][-1]['version']}"))
+        found.append(await get(it, f"{path}?after={found[-1].json['events'][-1]['version']}"))
     return found
 
 
@@ -56,7 +56,7 @@ async def test_pages_end_by_count_or_by_size_and_leave_no_gap(tmp_path):
         # Small when stored, but six times as large in JSON.
         await note.write("\0", 2 * MIB)
         await note.write("small again")
-        found = await pages(it.address, "/entities/port-note/a")
+        found = await pages(it, "/entities/port-note/a")
     assert [len(page.json["events"]) for page in found] == [100, 3, 1, 1, 1, 1, 1]
     assert max(len(page.text) for page in found) < 6 * MIB
     events = [event for page in found for event in page.json["events"]]
@@ -72,7 +72,7 @@ async def test_pages_end_by_count_or_by_size_and_leave_no_gap(tmp_path):
 async def test_a_page_of_large_states_leaves_the_loop_free(tmp_path):
     async with node(tmp_path) as it:
         await it.system.get(Box, "a").fill([100_000] + [1] * 99)
-        asking, longest_s = asyncio.create_task(ask(it.address, "/entities/port-box/a")), 0.0
+        asking, longest_s = asyncio.create_task(get(it, "/entities/port-box/a")), 0.0
         while not asking.done():
             before_s = time.thread_time()
             await asyncio.wait([asking], timeout=0.001)
@@ -91,7 +91,7 @@ async def test_a_huge_snapshot_is_not_loaded(tmp_path, monkeypatch):
         await until(lambda: it.system.store.load_snapshots("port-note/a"))
         await note.write("y", 2_000, events=2)
         monkeypatch.setattr("actorkit.persistence.history.recover", None)
-        page = (await ask(it.address, f"/entities/port-note/a?after={events}")).json
+        page = (await get(it, f"/entities/port-note/a?after={events}")).json
     assert [(each["fields"]["text"], each["omitted"]) for each in page["events"]] == [("y", ["state"])] * 2
 
 
@@ -116,7 +116,7 @@ class Grid(PersistentActor[Pairs, Paired], name="port-grid"):
 async def test_values_that_json_lacks_are_shown(tmp_path):
     async with node(tmp_path) as it:
         await it.system.get(Grid, "a").fill()
-        (event,) = (await ask(it.address, "/entities/port-grid/a")).json["events"]
+        (event,) = (await get(it, "/entities/port-grid/a")).json["events"]
     assert event["state"] == {"pairs": {"(1, 2)": "a", "None": "b"}}
     arguments = ["history", "port-grid/a", "--journal", f"sqlite:///{tmp_path}/notes.db"]
     assert (
@@ -129,11 +129,11 @@ async def test_any_answer_over_the_limit_is_replaced(tmp_path, monkeypatch):
     limit_bytes = len(generate_latest(REGISTRY)) + 100_000
     monkeypatch.setattr(guard, "ANSWER_MAX_BYTES", limit_bytes)
     async with node(tmp_path) as it:
-        assert (await ask(it.address, "/metrics")).status == 200
+        assert (await get(it, "/metrics")).status == 200
         gauge = Gauge("port_test_large", "One long label.", ["text"])
         try:
             gauge.labels("x" * limit_bytes).set(1)
-            answer = await ask(it.address, "/metrics")
+            answer = await get(it, "/metrics")
         finally:
             REGISTRY.unregister(gauge)
     assert (answer.status, answer.json["type"]) == (500, "/problems/answer-too-large")
@@ -146,14 +146,14 @@ async def test_every_listed_id_can_be_read_and_can_start_a_page(tmp_path):
     async with node(tmp_path) as it:
         for id in IDS:
             await it.system.get(Note, id).write(id)
-        listed = (await ask(it.address, "/entities/port-note")).json["ids"]
+        listed = (await get(it, "/entities/port-note")).json["ids"]
         assert listed == sorted(IDS)
         for place, id in enumerate(listed):
             for path in (f"/entities/port-note/{quote(id, '')}", f"/entities/port-note?id={quote(id, '')}"):
-                assert [each["state"]["text"] for each in (await ask(it.address, path)).json["events"]] == [id]
-            assert (await ask(it.address, f"/entities/port-note?after={quote(id)}")).json["ids"] == listed[place + 1 :]
+                assert [each["state"]["text"] for each in (await get(it, path)).json["events"]] == [id]
+            assert (await get(it, f"/entities/port-note?after={quote(id)}")).json["ids"] == listed[place + 1 :]
         for path in ("%ff", "%00/%ff", "port-note/%", "{}", "port-note?after=%ff", f"port-note/b?after={'9' * 99}"):
-            assert (await ask(it.address, f"/entities/{path}")).status == 200, path
+            assert (await get(it, f"/entities/{path}")).status == 200, path
 
 
 @pytest.mark.parametrize("label", ["https://shop.test", "shop.test", ":80", "0.0.0.0:999999", "a\n:1/x?", 8080, None])
@@ -164,9 +164,9 @@ async def test_an_odd_label_of_one_node_breaks_no_listing(tmp_path, label):
     ):
 
         async def both():
-            members = (await ask(a.address, "/cluster/members")).json["members"]
+            members = (await get(a, "/cluster/members")).json["members"]
             return members if len(members) == 2 else None
 
         assert [member["http"] for member in await until(both)] == ["", str(label)]
-        assert (await ask(a.address, "/console")).status == 200
-        assert "has no operations port" in (await ask(a.address, "/console/cluster")).text
+        assert (await get(a, "/console")).status == 200
+        assert "has no operations port" in (await get(a, "/console/cluster")).text

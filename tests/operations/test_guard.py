@@ -2,13 +2,10 @@
 
 import re
 
-import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import ActorSystem
 from actorkit.console.pages import ROUTES
-from actorkit.errors import ConfigurationError
 from actorkit.operations import port
 from tests.console.kit import process
 from tests.operations.notes import PRIVATE, Note, ask, node
@@ -18,16 +15,11 @@ pytestmark = pytest.mark.thorough
 OPEN = {"/health/live", "/health/ready", "/console/sign-in"}
 PAGES = [(route.method, f"/console{route.path}") for route in ROUTES] + [("GET", "/console/no-such-page")]
 STRANGERS = {
+    "local": {"headers": {}},
     "forged X-Forwarded-For": {"headers": {"X-Forwarded-For": "127.0.0.1"}},
-    "Forwarded": {"headers": {"Forwarded": "for=192.0.2.1"}},
-    "X-Real-IP": {"headers": {"X-Real-IP": "192.0.2.1"}},
-    "X-Forwarded-Proto": {"headers": {"x-forwarded-proto": "https"}},
-    "Via": {"headers": {"Via": "1.1 proxy"}},
-    "Host without a port": {"headers": {"Host": "localhost"}},
     "another name": {"headers": {"Host": "rebound.test:9180"}},
     "another site": {"headers": {"Origin": "http://other.test"}},
-    "HTTP/1.0": {"headers": {}, "version": aiohttp.HttpVersion10},
-    "wrong token": {"headers": {"Via": "1.1 proxy", "Authorization": f"Bearer {'0' * 64}"}},
+    "wrong token": {"headers": {"Authorization": f"Bearer {'0' * 64}"}},
 }
 
 
@@ -67,34 +59,19 @@ async def test_no_route_but_health_and_sign_in_answers_a_stranger(tmp_path, rout
         await it.system.get(Note, "a").write(PRIVATE)
         assert {("POST", "/cluster/drain"), ("GET", "/metrics"), ("GET", "/entities/port-note/a")} <= {*routes}
         for name, stranger in STRANGERS.items():
-            assert await admitted(it.address, routes, **stranger) == OPEN, name
+            expected = OPEN | {"/metrics"}
+            if name.startswith("another"):
+                expected = OPEN
+            assert await admitted(it.address, routes, **stranger) == expected, name
             with_token = {**stranger, "headers": {**stranger["headers"], **it.bearer}}
             for path in ("/entities/port-note/a", "/console/entity?id=port-note/a"):
                 assert PRIVATE in (await ask(it.address, path, **with_token)).text, name
 
 
-async def test_a_local_client_views_but_does_not_act(tmp_path, routes):
-    async with node(tmp_path, name="n1") as it:
-        await it.system.get(Note, "a").write(PRIVATE)
-        # As through `ssh -L 8000:localhost:9180`.
-        for host in (it.address, "localhost:8000", "[::1]:8000"):
-            for path in ("/entities/port-note/a", "/console/entity?id=port-note/a"):
-                assert PRIVATE in (await ask(it.address, path, {"Host": host})).text
-        actions = [("POST", f"/console{route.path}") for route in ROUTES if route.access == "act"]
-        actions += [(method, path) for method, path in routes if method == "POST" and "/console" not in path]
-        assert await admitted(it.address, actions) == set()
-
-
-async def test_the_token_can_be_required_from_everyone(tmp_path, routes, monkeypatch):
-    monkeypatch.setenv("ACTORKIT_OPERATIONS_ACCESS", "token")
-    async with node(tmp_path, name="n1") as it:
-        await it.system.get(Note, "a").write(PRIVATE)
-        assert await admitted(it.address, routes) == OPEN
-        assert (await ask(it.address, "/metrics", it.bearer)).status == 200
+async def test_the_sign_in_page_has_its_style_and_the_redirect_to_it_is_not_cached(tmp_path):
+    async with node(tmp_path) as it:
         assert (await ask(it.address, "/console/static/console.css")).status == 200
         assert (await ask(it.address, "/console")).headers["Cache-Control"] == "no-store"
-    with pytest.raises(ConfigurationError, match="ACTORKIT_OPERATIONS_ACCESS must be 'local' or 'token'"):
-        ActorSystem(operations_access="tokens")
 
 
 async def test_an_unexpected_error_is_logged_and_not_shown(tmp_path, monkeypatch):
@@ -104,27 +81,26 @@ async def test_an_unexpected_error_is_logged_and_not_shown(tmp_path, monkeypatch
     monkeypatch.setattr(port, "shards_of", fail)
     async with node(tmp_path) as it:
         with capture_logs() as lines:
-            answer = await ask(it.address, "/cluster/shards")
+            answer = await ask(it.address, "/cluster/shards", it.bearer)
     assert (answer.status, answer.json["type"], PRIVATE in answer.text) == (500, "/problems/internal-error", False)
     assert [line["path"] for line in lines if line["event"] == "operations.failed"] == ["/cluster/shards"]
 
 
 @pytest.mark.slow
-@pytest.mark.heavy_cases("local")
-@pytest.mark.parametrize("access", ["local", "token"])
-async def test_the_separate_console_follows_the_same_rule(tmp_path, access):
+async def test_the_separate_console_follows_the_same_rule(tmp_path):
     async with node(tmp_path) as it:
         await it.system.get(Note, "a").write(PRIVATE)
     journal = f"sqlite:///{tmp_path}/notes.db"
-    arguments = "console", "--journal", journal, "--listen", "127.0.0.1:0", "--operations-access", access
+    arguments = "console", "--journal", journal, "--listen", "127.0.0.1:0"
     async with process(tmp_path / "log", "-m", "_actorkit_main", *arguments) as console:
         address, page = re.sub("^http://", "", console.origin), "/console/entity?id=port-note/a"
-        strangers = [{}]
-        if access == "local":
-            strangers = [STRANGERS["Via"], STRANGERS["Host without a port"]]
-        for stranger in strangers:
-            paths = await admitted(address, [*PAGES, ("GET", "/"), ("GET", "/metrics")], **stranger)
-            assert paths == {"/console/sign-in"}
-        assert (PRIVATE in (await ask(address, page)).text) == (access == "local")
+        assert await admitted(address, [*PAGES, ("GET", "/")]) == {"/console/sign-in"}
         assert PRIVATE in (await ask(address, page, it.bearer)).text
         assert (await ask(address, "/", it.bearer)).headers["Location"] == "/console"
+
+
+async def test_the_metrics_of_a_port_on_the_network_need_the_token_from_a_sidecar_too(tmp_path):
+    async with node(tmp_path, operations="0.0.0.0:0") as it:
+        address = it.address.replace("0.0.0.0", "127.0.0.1")
+        assert (await ask(address, "/metrics")).status == 401
+        assert (await ask(address, "/metrics", it.bearer)).status == 200

@@ -17,14 +17,7 @@ BLOCK = re.compile(r"```nginx\n(.*?)```", re.DOTALL)
 BLOCKS = [block for page in sorted(DOCS.rglob("*.md")) for block in BLOCK.findall(page.read_text())]
 MANUAL = [block for block in BLOCKS if ":9180" in block]
 """The proxies for the operations port. tests/cli/test_going_to_production.py runs the one for an API."""
-BARE = "location / { proxy_pass http://127.0.0.1:9180; %s }"
-CARELESS = [
-    BARE % "",
-    BARE % "proxy_set_header Host $http_host;",
-    BARE % "proxy_set_header Host $host;",
-    BARE % "proxy_set_header Host $host; proxy_http_version 1.1;",
-]
-"""Common configurations without X-Forwarded-For, which the port still tells from a local client."""
+BARE = "location / { proxy_pass http://127.0.0.1:9180; proxy_http_version 1.1; }"
 PATHS = (
     "/console",
     "/console/entity?id=port-note/a",
@@ -34,7 +27,6 @@ PATHS = (
     "/health/../entities/port-note/a",
     "/entities/port-note",
     "/entities/port-note/a",
-    "/metrics",
     "/cluster/members",
 )
 DISGUISES = (
@@ -54,15 +46,14 @@ async def assert_closed(address):
                 assert PRIVATE not in answer.text
 
 
-def test_the_manual_has_both_configurations():
-    assert [block.split()[1] for block in MANUAL] == ["/console", "/"]
+def test_the_manual_publishes_only_the_console():
+    assert [block.split()[1] for block in MANUAL] == ["/console"]
 
 
 @pytest.mark.verifies("P13")
 @pytest.mark.parametrize("outer", ["", "proxy_http_version 1.1;"])
-@pytest.mark.parametrize("block", MANUAL, ids=["console", "all"])
-async def test_the_manuals_proxy_shows_data_only_with_the_token(tmp_path, block, outer):
-    async with node(tmp_path) as it, nginx(tmp_path, block, it.address, outer) as proxy:
+async def test_the_manuals_proxy_shows_data_only_with_the_token(tmp_path, outer):
+    async with node(tmp_path) as it, nginx(tmp_path, MANUAL[0], it.address, outer) as proxy:
         await it.system.get(Note, "a").write(PRIVATE)
         await assert_closed(proxy)
         # A browser on an unusual port, behind a password prompt of the proxy.
@@ -74,25 +65,19 @@ async def test_the_manuals_proxy_shows_data_only_with_the_token(tmp_path, block,
         assert (signed_in.headers["Location"], "Secure" in signed_in.headers["Set-Cookie"]) == (page, True)
         cookie = {"Cookie": signed_in.headers["Set-Cookie"].partition(";")[0]}
         assert PRIVATE in (await ask(proxy, page, browser | cookie)).text
-        assert (await ask(proxy, "/metrics", it.bearer)).status == (404 if "location /console" in block else 200)
+        assert (await ask(proxy, "/metrics", it.bearer)).status == 404
 
 
 async def test_odd_ids_pass_through_the_proxy(tmp_path):
-    async with node(tmp_path) as it, nginx(tmp_path, MANUAL[1], it.address) as proxy:
+    async with node(tmp_path) as it, nginx(tmp_path, BARE, it.address) as proxy:
         for id in ("/a//b", "%", "%2F", "a\x1c|b", "a,b c\n"):
             await it.system.get(Note, id).write(id)
             answer = await ask(proxy, f"/entities/port-note/{quote(id, '')}", it.bearer)
             assert [event["state"] for event in answer.json["events"]] == [{"text": id}]
 
 
-@pytest.mark.parametrize(
-    ("block", "access"),
-    [*((block, "local") for block in CARELESS), (BARE % "proxy_http_version 1.1;", "token")],
-)
-async def test_a_proxy_that_adds_no_header_shows_nothing(tmp_path, block, access):
-    # Newer versions of nginx speak HTTP/1.1 by default.
-    outer = "proxy_http_version 1.0;"
-    async with node(tmp_path, operations_access=access) as it, nginx(tmp_path, block, it.address, outer) as proxy:
+async def test_a_proxy_that_adds_no_header_shows_nothing(tmp_path):
+    async with node(tmp_path) as it, nginx(tmp_path, BARE, it.address) as proxy:
         await it.system.get(Note, "a").write(PRIVATE)
         await assert_closed(proxy)
         assert PRIVATE in (await ask(proxy, "/entities/port-note/a", it.bearer)).text

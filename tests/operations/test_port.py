@@ -18,6 +18,7 @@ import uvloop
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import ConfigurationError
 from actorkit.operations.access import is_foreign_page, is_token, operator_token
+from tests.console.visitor import bearer
 
 
 class Grown(Event):
@@ -45,7 +46,7 @@ async def port_of(system: ActorSystem) -> AsyncIterator[aiohttp.ClientSession]:
     async with system:
         await system.served()
         address = system.clustering.cluster.myself.labels["operations"]
-        async with aiohttp.ClientSession(base_url=f"http://{address}") as session:
+        async with aiohttp.ClientSession(base_url=f"http://{address}", headers=bearer(system)) as session:
             yield session
 
 
@@ -81,15 +82,15 @@ async def test_it_shows_members_shards_entities_and_their_history(tmp_path: Path
 
 
 @pytest.mark.verifies("P13")
-async def test_the_port_is_for_its_own_machine_and_for_those_with_the_token(tmp_path: Path) -> None:
+async def test_the_port_is_for_those_with_the_token(tmp_path: Path) -> None:
     system = ActorSystem(f"sqlite:///{tmp_path}/trees.db", operations="127.0.0.1:0")
     async with port_of(system) as port:
         token = {"Authorization": f"Bearer {operator_token(system.store.secret)}"}
         for page in ({"Host": "evil.example"}, {"Origin": "http://evil.example"}):
-            assert (await got(port, "/metrics", headers=page))[0] == 403
+            assert (await got(port, "/metrics", headers={**page, "Authorization": ""}))[0] == 401
             assert (await got(port, "/cluster/members", headers={**page, **token}))[0] == 200
-            assert (await got(port, "/health/live", headers=page))[0] == 200
-        for wrong in ({}, {"Authorization": "Bearer x"}, {"Authorization": "Bearer "}):
+            assert (await got(port, "/health/live", headers={**page, "Authorization": ""}))[0] == 200
+        for wrong in ({"Authorization": ""}, {"Authorization": "Bearer x"}, {"Authorization": "Bearer "}):
             async with port.post("/cluster/drain", headers=wrong) as response:
                 assert (response.status, response.headers["WWW-Authenticate"]) == (401, "Bearer")
 

@@ -42,7 +42,7 @@ async def test_a_running_node_takes_the_new_token_and_ends_old_sign_ins(url):
     async def sign_in(token):
         return await ask(address, "/console/sign-in", method="POST", data={"name": "ann", "token": token})
 
-    async with ActorSystem(url, shards=1, operations="127.0.0.1:0", operations_access="token") as system:
+    async with ActorSystem(url, shards=1, operations="127.0.0.1:0") as system:
         (member,) = members_of([system.clustering.cluster.myself]).members
         address = member.operations
         old = await token_of(url)
@@ -69,7 +69,7 @@ async def test_the_token_stays_valid_while_the_journal_is_away(tmp_path, monkeyp
         attempts.append(1)
         raise JournalUnavailable("down")
 
-    async with node(tmp_path, operations_access="token") as started:
+    async with node(tmp_path) as started:
         monkeypatch.setattr(parts_of(started.system.store).token_salt, "read_salt", fail)
         await until(lambda: len(attempts) > 1)
         assert (await ask(started.address, "/cluster/members", started.bearer)).status == 200

@@ -20,7 +20,7 @@ from actorkit.schedules import list_schedules
 from actorkit.workers import list_pools
 from tests.console.bank import SCHEDULES, ConAccount, ConTotals, con_queue
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
-from tests.console.visitor import Visitor
+from tests.console.visitor import Visitor, bearer
 from tests.partitions.filled import ANN, BANNER, BOB, PAGES, SECTIONS, fill, letters
 from tests.partitions.operated import SHARDS, journal_of
 from tests.support.waiting import until
@@ -149,7 +149,7 @@ async def test_the_banner_appears_in_an_open_page(bank, tmp_path):
     from playwright.async_api import expect
 
     async with chromium() as browser:
-        page, faults = await open_page(browser)
+        page, faults = await open_page(browser, extra_http_headers=bearer(bank.system))
         await page.goto(f"{bank.system.console_url}/cluster")
         await expect(page.locator("#incomplete")).to_be_hidden()
         bank.other.fault = "frozen"

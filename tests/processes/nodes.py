@@ -172,12 +172,12 @@ class Nodes:
             async with self.session.get(url, timeout=timeout, headers=self._headers) as response:
                 if response.status == 401 and not self._headers:
                     self._headers["Authorization"] = f"Bearer {await self._token()}"
+                    return await self.get(node, path)
                 return await response.json() if response.status == 200 else None
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
 
     async def _token(self) -> str:
-        """For nodes on other machines."""
         store = journal_from_url(self.journal)
         await store.open(None)
         try:

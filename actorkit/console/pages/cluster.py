@@ -58,8 +58,6 @@ def _sharded_actors(nodes: Sequence[NodeActivity]) -> list[tuple[str, str, Shard
 async def confirm_drain(page: Page) -> web.Response:
     if page.actions_problem:
         raise PageError(403, "Actions are turned off", page.actions_problem)
-    if page.session is None:
-        return redirect(page.sign_in_url())
     member, members = await _member(page), await page.source.host.members()
     others = sum(each.owns and each.reachable and each.node.incarnation != member.incarnation for each in members)
     return page.render("drain.html", member=member, others=others)

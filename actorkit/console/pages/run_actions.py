@@ -78,8 +78,6 @@ async def preview(page: Page) -> web.Response:
     action, kind = _kind(page)
     if page.actions_problem:
         raise PageError(403, "Actions are turned off", page.actions_problem)
-    if page.session is None:
-        return redirect(page.sign_in_url())
     store, steps, waits = page.source.store, list[str](), list[AwaitedSignal]()
     if page.names():
         name = str(page.name())

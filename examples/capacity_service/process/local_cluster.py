@@ -70,7 +70,7 @@ Open {urls[0]} in a browser. Stop with Ctrl-C.
 Replay 119,390 real hotel bookings from another terminal:
   {program.hint(*replay)}
 Kill a node meanwhile: {kills}
-Look inside with the console: http://{operations}/console
+Look inside with a node's sign-in link, or with the journal's token: http://{operations}/console
 """
 
 
