@@ -26,7 +26,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
-from actorkit.operations.guard import CONSOLE, Guard
+from actorkit.operations.guard import Guard
 from actorkit.operations.members import living_members
 from actorkit.operations.partitions import surveyed
 from actorkit.operations.port import listen_on
@@ -96,7 +96,6 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
             )
             guard = Guard(store, has_console=True)
             app = guard.application()
-            app.router.add_get("/", _to_console)
             app.router.add_route("*", "/{path:.+}", Console(host).handle)
             runner = web.AppRunner(app, access_log=None, shutdown_timeout=_SHUTDOWN_S)
             opened.push_async_callback(runner.cleanup)
@@ -112,10 +111,6 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
             await stopped.wait()
 
     with_journal(journal, serve)
-
-
-async def _to_console(_: web.Request) -> web.Response:
-    return web.Response(status=303, headers={"Location": CONSOLE})
 
 
 async def _no_members() -> list[Any]:

@@ -147,9 +147,11 @@ class Guard:
         )
 
     def _admit(self, request: web.Request) -> web.Response | None:
-        """Return ``None`` to let a request pass, or a redirect to the sign-in page. Raises ``Problem`` to reject it."""
+        """Return ``None`` to let a request pass, or a redirect. Raises ``Problem`` to reject it."""
         path, headers = request.path, request.headers
-        is_page = self._has_console and (path == "/" or f"{path}/".startswith(f"{CONSOLE}/"))
+        if self._has_console and path == "/":  # A browser sends its cookie only below the console's path.
+            return web.Response(status=303, headers={"Location": CONSOLE})
+        is_page = self._has_console and f"{path}/".startswith(f"{CONSOLE}/")
         session = _BEARER if is_token(headers.get("Authorization", ""), self._signer.token) else None
         if session is None and is_page:
             session = self._signer.session_of(request.cookies.get(self._signer.cookie_name, ""), time.time())

@@ -94,9 +94,9 @@ async def test_the_separate_console_follows_the_same_rule(tmp_path):
     arguments = "console", "--journal", journal, "--listen", "127.0.0.1:0"
     async with process(tmp_path / "log", "-m", "_actorkit_main", *arguments) as console:
         address, page = re.sub("^http://", "", console.origin), "/console/entity?id=port-note/a"
-        assert await admitted(address, [*PAGES, ("GET", "/")]) == {"/console/sign-in"}
+        assert await admitted(address, PAGES) == {"/console/sign-in"}
         assert PRIVATE in (await ask(address, page, it.bearer)).text
-        assert (await ask(address, "/", it.bearer)).headers["Location"] == "/console"
+        assert (await ask(address, "/")).headers["Location"] == "/console"
 
 
 async def test_the_metrics_of_a_port_on_the_network_need_the_token_from_a_sidecar_too(tmp_path):
