@@ -18,6 +18,7 @@ from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.version import __version__ as __version__
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
+from actorkit.bulk import CallOutcome, call_many, with_retries
 from actorkit.call_context import context, current_context
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
@@ -111,6 +112,7 @@ __all__ = [
     "ActorSystem",
     "ActorkitError",
     "CallError",
+    "CallOutcome",
     "Client",
     "Cron",
     "Debounce",
@@ -169,6 +171,7 @@ __all__ = [
     "by_each",
     "by_range",
     "by_window",
+    "call_many",
     "command",
     "compensation_reason",
     "context",
@@ -194,6 +197,7 @@ __all__ = [
     "system_from_config",
     "tune_gc",
     "upcasts",
+    "with_retries",
     "workflow",
     "workflow_named",
     "writes",

@@ -164,9 +164,14 @@ def history(
             after, rejections = await _chosen(store, entity, after, latest, since=since, last=last)
         tracker = None
         if only_changes and entity_type is not None and not keeps_state:
-            version = after if after >= first[0].sequence else 0
+            version = after
+            if after < first[0].sequence:
+                version = 0
             past, _ = await read_past(store, entity_type, entity, page_events=_EVENTS_AT_ONCE, version=version)
-            tracker = ChangeTracker(past.state, exact_from=0 if is_exact else latest - _EXACT_EVENTS)
+            exact_from = latest - _EXACT_EVENTS
+            if is_exact:
+                exact_from = 0
+            tracker = ChangeTracker(past.state, exact_from=exact_from)
         transactions = TransactionReader(store, entity)
         limit = None if at is None else 1
         shown = plain if tracker is None else _uncopied

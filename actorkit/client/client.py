@@ -5,7 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from collections import deque
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+)
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, Self, TypeVar, TypeVarTuple, Unpack, overload
@@ -14,6 +25,7 @@ import structlog
 
 from actorkit._util.clock import unfrozen_s
 from actorkit._util.loops import running_loop
+from actorkit.bulk import Batch, CallOutcome
 from actorkit.client.sending import Inbox, SqlConnection, row_of
 from actorkit.client.sessions import Session, Sessions
 from actorkit.config import SystemSettings
@@ -359,6 +371,41 @@ class Client:
             finally:
                 with suppress(ConnectionError):
                     session.submit(close())
+
+    def call_many(self, calls: Iterable[Of[T]], *, in_flight_max: int = 100) -> Generator[CallOutcome[T], None, None]:
+        """Makes any number of calls. It yields and raises the same as `actorkit.call_many`.
+
+        Args:
+            calls: Calls on references from `get`. They are taken on your thread, so they may come from a database
+                cursor. For an asynchronous iterable, use `client.each(actorkit.call_many(calls))`.
+            in_flight_max: The most calls that have been taken, and whose outcome has not been yielded.
+        """
+        batch = Batch(in_flight_max)
+        source = iter(calls)
+        futures: deque[Future[CallOutcome[T]]] = deque()
+        failure = None
+        with self._using(None) as session:
+            try:
+                while True:
+                    try:
+                        call = batch.checked(next(source))
+                    except StopIteration:
+                        break
+                    except Exception as error:  # noqa: BLE001 - raised below
+                        failure = error
+                        break
+                    futures.append(session.submit(batch.outcome_of(call)))
+                    while futures and (len(futures) >= in_flight_max or futures[0].done()):
+                        yield session.result(futures[0], None)
+                        futures.popleft()
+                while futures:
+                    yield session.result(futures[0], None)
+                    futures.popleft()
+                if failure is not None:
+                    raise failure
+            finally:
+                for future in futures:
+                    future.cancel()
 
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None

@@ -123,13 +123,7 @@ class Session(threading.Thread):
         future = None
         try:
             future = self.submit(work)
-            if not self.block_until(future, timeout_s):
-                raise TimeoutError(
-                    "The Client got no answer within timeout_s. A command or run that has begun continues."
-                )
-            if future.cancelled() or not future.done():
-                raise ConnectionError(_CLOSED)
-            return future.result()
+            return self.result(future, timeout_s)
         finally:
             if future is not None:
                 future.cancel()
@@ -137,6 +131,14 @@ class Session(threading.Thread):
                 # Ctrl-C can interrupt `submit` after it has passed the work to the loop.
                 with suppress(RuntimeError):
                     self.system.loop.call_soon_threadsafe(_cancel, work)
+
+    def result(self, future: Future[T], timeout_s: float | None) -> T:
+        """Waits for a task of ``submit``, and returns its result."""
+        if not self.block_until(future, timeout_s):
+            raise TimeoutError("The Client got no answer within timeout_s. A command or run that has begun continues.")
+        if future.cancelled() or not future.done():
+            raise ConnectionError(_CLOSED)
+        return future.result()
 
     def block_until(self, future: Future[Any], timeout_s: float | None) -> bool:
         """Waits until the future is done or the session has ended. Returns False if the time runs out first."""

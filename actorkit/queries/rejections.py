@@ -6,6 +6,7 @@ import sys
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.history import rejection_in
 
@@ -16,6 +17,14 @@ _RECENT_RECORDS: Final = 1_000
 
 def _rejected(records: Iterable[Recorded]) -> list[Recorded]:
     return [each for each in records if rejection_in(each) is not None]
+
+
+async def _outcomes(store: Store, entity: str, after: int, before: int, limit: int) -> list[Recorded]:
+    """The entity's records without an event between two positions. Only a store with retention can list them."""
+    removals = parts_of(store).removals
+    if removals is None:
+        return []
+    return await removals.read_outcomes(entity, after=after, before=before, limit=limit)
 
 
 async def read_rejections(
@@ -32,10 +41,13 @@ async def read_rejections(
             if record.position > after:
                 yield record
         return
-    while page := await store.read_outcomes(entity, after=after, before=sys.maxsize, limit=_PAGE_RECORDS):
+    while True:
+        page = await _outcomes(store, entity, after, sys.maxsize, _PAGE_RECORDS)
         for record in _rejected(page):
             if record.time_us >= since_us:
                 yield record
+        if len(page) < _PAGE_RECORDS:
+            return
         after = page[-1].position
 
 
@@ -55,5 +67,5 @@ async def rejections_between(
         recent = await store.recent_keys(entity, since_us=since_us, limit=calls_max)
         records = [each for each in reversed(recent) if each.position > after]
     else:
-        records = await store.read_outcomes(entity, after=after, before=later.position, limit=calls_max)
+        records = await _outcomes(store, entity, after, later.position, calls_max)
     return _rejected(records), len(records) == calls_max

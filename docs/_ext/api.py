@@ -35,7 +35,8 @@ _GROUPS = {
         dependency Dependency inject Override step_hook StepHook step_attempt StepAttempt
         Limit Rule Debounce Schedule Cron Workers Worker
     """,
-    "Running a node": "ActorSystem SystemSettings run system_from_config Client Member RetryBudget tune_gc",
+    "Retries and many calls": "with_retries call_many CallOutcome RetryBudget",
+    "Running a node": "ActorSystem SystemSettings run system_from_config Client Member tune_gc",
     "Errors": """
         ActorkitError CallError Rejected IdempotencyKeyReused HandlerFailed ActorFailed Overloaded Unavailable
         OutcomeUnknown StepFailed HoldRun RunCancelled RunTerminated RunEnded Unanswered

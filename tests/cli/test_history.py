@@ -59,8 +59,15 @@ class Bench(StateActor[Seats], name="history-bench"):
 
 
 @pytest.fixture
-async def system(tmp_path, monkeypatch):
-    journal = f"sqlite:///{tmp_path}/journal.db"
+def journal(request, tmp_path):
+    if getattr(request, "param", "sqlite") == "sqlite":
+        return f"sqlite:///{tmp_path}/journal.db"
+    server = request.getfixturevalue("postgres")
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+@pytest.fixture
+async def system(journal, monkeypatch):
     monkeypatch.setenv("ACTORKIT_JOURNAL", journal)
     async with ActorSystem(journal, shards=2, operations="127.0.0.1:0") as system:
         yield system
@@ -100,6 +107,7 @@ async def test_a_history_shows_rejections_among_the_events(system):
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("journal", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
 @pytest.mark.parametrize("recent", [2, 1_000])
 async def test_last_and_since_choose_among_events_and_rejections(system, monkeypatch, recent):
     monkeypatch.setattr(rejections, "_RECENT_RECORDS", recent)

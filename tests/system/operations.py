@@ -100,9 +100,10 @@ async def deposit_often(model: Model, real: Deployment) -> None:
     """Enough keys for an entity to load its key filter, which overflows the third time. Then every key is repeated."""
     assert model.last_keyed is not None
     shopper = model.last_keyed[0]
-    for key in [f"{model.request}-{number}" for number in range(10)] * 2:
-        reply = await real.node.shopper(shopper).deposit.options(idempotency_key=key)(1, key)
-        assert reply == model.deposit(shopper, 1, key)
+    keys = [f"{model.request}-{number}" for number in range(10)] * 2
+    calls = (real.node.shopper(shopper).deposit.options(idempotency_key=key)(1, key) for key in keys)
+    replies = [outcome.reply async for outcome in actorkit.call_many(calls)]
+    assert replies == [model.deposit(shopper, 1, key) for key in keys]
     await retry_deposit.function(model, real)
 
 
