@@ -222,11 +222,19 @@ async def test_a_dropped_event_that_still_fails_is_dropped_again(shop, product, 
 
 
 @on_sqlite
-async def test_another_python_continues_the_version_that_readers_see(shop, system, url, monkeypatch):
+async def test_an_edit_in_the_deploy_of_another_python_is_noticed(shop, system, url):
+    await run(system, url, shop().Sales)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(handler_code, "_KIND", "s4.0")
+        assert await run(system, url, shop(RATE_100).Sales, SOLD) == [(100,)]
+    assert await run(system, url, shop().Sales, SHOWN) == [(1,)]
+
+
+@on_sqlite
+async def test_no_edit_continues_the_accepted_rows_of_a_replaced_version(shop, system, url):
     await run(system, url, shop().Sales)
     await run(system, url, shop(RATE_100).Sales)
-    monkeypatch.setattr(handler_code, "_KIND", "s4.0")
-    assert await run(system, url, shop(RATE_100).Sales, VERSIONS) == [(1,), (2,)]
+    assert (await cli(url, "accept", "sales", "--version", "1")).exit_code == 0
     assert await run(system, url, shop(("RATE = 1", "RATE = 7")).Sales, SOLD) == [(7,)]
 
 

@@ -22,10 +22,7 @@ def matching_versions(versions: Sequence[sa.Row[Any]], declared: int, code: Hand
     matching = [
         row
         for row in versions
-        if declared_version(row) == declared
-        and code.agrees_with(row.events)
-        # Another Python cannot tell which code is its own, and takes over only from the release before it.
-        and (row is current or code.can_compare(row.events))
+        if declared_version(row) == declared and code.can_continue(row.events, is_current=row is current)
     ]
     return sorted(matching, key=lambda row: (len(code.missing_marks(row.events)), not row.shown, -row.version))
 

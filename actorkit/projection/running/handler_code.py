@@ -21,7 +21,7 @@ from actorkit.projection.events import Sources
 _KIND: Final = f"s{sys.version_info.major}.{sys.version_info.minor}"
 """Hashes are comparable within one version of Python. Release 0.5.0 hashed bytecode, and its marks lack the ``s``.
 
-A release that computes other hashes for the same code must use another letter, or its upgrade would rebuild all tables.
+A release that computes other hashes for the same code would rebuild all tables in its upgrade.
 """
 
 
@@ -54,17 +54,19 @@ class HandlerCode:
                 marks.add(f"{key}:none")
         return marks.difference(stored)
 
-    def agrees_with(self, stored: Collection[str]) -> bool:
-        """False if a state row's ``events`` show that this code would have computed other rows."""
+    def can_continue(self, stored: Collection[str], *, is_current: bool) -> bool:
+        """True if a state row's ``events`` show that this code would have computed the same rows.
+
+        The hashes of another Python may hide an edit. The current version may have none, as after ``accept``.
+        """
+        kinds = {key.split(":")[1] for key in _count_hashes(stored)}
+        has_hashes = any(kind.startswith("s") for kind in kinds)
+        if _KIND not in kinds and (has_hashes or not is_current):
+            return False
         counts = _count_hashes({*stored, *self.missing_marks(stored)})
         handled = listed_events(stored) | {key.split(":", 2)[2] for key in counts}
         has_skipped = any(SKIPPED + name in stored for name in self.needs)
         return max(counts.values()) == 1 and handled <= self._hashes.keys() and not has_skipped
-
-    def can_compare(self, stored: Collection[str]) -> bool:
-        """False if a state row's ``events`` only have hashes of another kind."""
-        kinds = {key.split(":")[1] for key in _count_hashes(stored)}
-        return not kinds or _KIND in kinds
 
 
 def changed_handlers(name: str, version: int, stored: Collection[str]) -> str:
