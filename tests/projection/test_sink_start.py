@@ -140,6 +140,35 @@ async def test_a_rename_with_nothing_pending_starts(system, url):
     assert await run(system, url, Notices(), 2) == [2]
 
 
+class History(Mails, everything=True): ...
+
+
+class Past(Mails, everything=True): ...
+
+
+@pytest.mark.thorough
+async def test_a_renamed_sink_does_not_repeat_the_history_until_the_former_is_dropped(system, url):
+    assert await run(system, url, History(), 1) == [1]
+    with pytest.raises(ConfigurationError, match=r'whole history.*name="history"'):
+        await run(system, url, Past())
+    assert await run(system, url, History(), 2) == [2]
+    await cli(url, "drop", "history", "--version", "1", "--force")
+    assert await run(system, url, Past()) == [1, 2]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("first", "second", "number", "sent"), [(History, Past, 1, [1]), (Mails, Notices, -1, [])])
+async def test_a_sink_with_the_same_code_starts_beside_an_idle_service(
+    system, journal, url, monkeypatch, first, second, number, sent
+):
+    monkeypatch.setattr(sink_start, "_FORMER_S", PATIENCE_S)
+    idle = first()
+    async with Projections(journal, url, [idle]) as sinks:
+        await system.get(Box, "a").put(number)
+        await sinks.caught_up(idle, deadline_s=PATIENCE_S)
+        assert await run(journal, url, second()) == sent
+
+
 @pytest.mark.thorough
 async def test_another_sink_starts_beside_one_that_was_removed(system, url):
     await leave_pending(system, url)

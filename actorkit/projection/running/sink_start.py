@@ -1,9 +1,9 @@
-"""Refuses to start a sink that would leave pending events behind.
+"""Refuses to start a sink that would leave pending events behind, or repeat the history of a renamed one.
 
 A sink without a position in its database is new, unless one of two facts says otherwise:
 
 - The journal lists the sink, with one of its events. Then the sink has run with another database, or one that is lost.
-- The database has a sink with the same code under another name, whose pending events no process delivers.
+- The database has a sink with the same code under another name, which no process runs.
 
 Common events alone prove nothing: the other sink may belong to another service, or have been removed on purpose.
 """
@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Collection, Mapping
-from contextlib import nullcontext
 from hashlib import blake2b
 from tokenize import TokenError
 from typing import Any, Final
@@ -36,7 +35,7 @@ from actorkit.projection.outputs import Output
 _log = structlog.get_logger("actorkit.projection")
 
 _FORMER_S: Final = 5.0
-"""The time for another process to show that it runs a sink. A running sink stores its position every second."""
+"""The time for another process to show that it runs a sink. A running sink checks its state every second."""
 _POLL_S: Final = 0.05
 
 
@@ -130,10 +129,12 @@ async def _check_former(
     )
     if _code_mark(output) in former.events:
         heads = await heads_of(store)
-        if await _is_abandoned(Progress(progress.engine, former.name, 1, nullcontext()), heads, is_node=is_node):
+        repeats = output.telling.everything and bool(heads)
+        formers = Progress(progress.engine, former.name, 1, progress.write_lock)
+        if await _is_abandoned(formers, heads, is_node=is_node, repeats=repeats):
             raise ConfigurationError(
-                f"The sink {output.name} has the code of {former.name}, whose pending events no process delivers. As a "
-                f"new sink, it {harm}. {ways}. If both are needed, start {former.name} first."
+                f"The sink {output.name} has the code of {former.name}, which this process does not run. As a new "
+                f"sink, it {harm}. {ways}. If both are needed, pass both to one Projections for the first start."
             )
         if not output.telling.everything:
             # It begins where the former sink is known to have been, and not at the later heads of its creation.
@@ -144,21 +145,28 @@ async def _check_former(
         _log.warning("projection.maybe_renamed", projection=output.name, former=former.name, why=why)
 
 
-async def _is_abandoned(former: Progress, heads: Mapping[int, int], *, is_node: bool) -> bool:
-    """True if a sink has dead letters or records before these heads, and no process works on them."""
+async def _is_abandoned(former: Progress, heads: Mapping[int, int], *, is_node: bool, repeats: bool) -> bool:
+    """True if no process runs a sink that has dead letters or records before these heads.
+
+    With ``repeats``, a sink that has caught up counts too, because the new one would deliver its history again.
+    """
     letter = sa.select(LETTER.c.id).where(former.mine(LETTER), LETTER.c.state.in_(WAITING)).limit(1)
+    is_complete = former.mine(STATE), STATE.c.state == "complete"
+    async with former.writing() as db:
+        first = await former.positions(db)
+        # A process that runs the sink and has nothing to deliver completes it again.
+        await db.execute(sa.update(STATE).where(*is_complete).values(state="filling"))
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + _FORMER_S
-    async with former.engine.connect() as db:
-        first = await former.positions(db)
     while now_s() < until_s:
         async with former.engine.connect() as db:
             positions = await former.positions(db)
             has_letter = await db.scalar(letter) is not None
-        if covers(positions, heads) and not has_letter:
+            is_running = positions != first or await db.scalar(sa.select(STATE.c.name).where(*is_complete)) is not None
+        if covers(positions, heads) and not has_letter and not repeats:
             return False
-        # Progress proves nothing to a node. In a rolling deploy it comes from the nodes that are about to stop.
-        if positions != first and not is_node:
+        # A sign of life proves nothing to a node. In a rolling deploy it comes from the nodes that are about to stop.
+        if is_running and not is_node:
             return False
         await asyncio.sleep(_POLL_S)
     return True
