@@ -187,9 +187,11 @@ _TABLES: Final = {
     "meta": _Table(add=_SET_META),
     "copied": _Table(
         add="""
-            INSERT INTO meta SELECT 'copied_us', unnest($1::bigint[])
+            INSERT INTO meta SELECT * FROM unnest(ARRAY['copied_us', 'retired_us']) AS name, unnest($1::bigint[]) AS us
             ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
-        read="SELECT value FROM meta WHERE name = 'copied_us' AND value > $1 LIMIT $2",
+        read="""
+            SELECT value, (SELECT value FROM meta WHERE name = 'retired_us') FROM meta
+            WHERE name = 'copied_us' AND value > $1 LIMIT $2""",
     ),
     "compared": _Table(
         read="""

@@ -128,8 +128,10 @@ _TABLES: Final = {
     "shard": _Table(add="UPDATE shard SET epoch = ?2 WHERE shard = ?1"),
     "meta": _Table(add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)"),
     "copied": _Table(
-        add="INSERT OR REPLACE INTO meta VALUES ('copied_us', ?)",
-        read="SELECT value FROM meta WHERE name = 'copied_us' AND value > ? LIMIT ?",
+        add="INSERT OR REPLACE INTO meta VALUES ('copied_us', ?1), ('retired_us', ?1)",
+        read="""
+            SELECT value, (SELECT value FROM meta WHERE name = 'retired_us') FROM meta
+            WHERE name = 'copied_us' AND value > ? LIMIT ?""",
     ),
     "compared": _Table(
         add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)",
