@@ -227,11 +227,20 @@ class Vault:
             subject: The subject. It need not have a key yet.
             by: Who erases it.
             reason: Why, such as a ticket number. It is kept for ever, so leave out personal data.
+
+        Raises:
+            VaultError: If the vault has never had a key, and so may have been created by a mistyped URL. With
+                `create=False`, the erasure is recorded even then.
         """
         digest = self._digest(subject)
         for name, text in (("by", by), ("reason", reason)):
             if len(text) > _TEXT_MAX_CHARS or not text.isprintable():
                 raise ValueError(f"{name} must be one line of at most {_TEXT_MAX_CHARS:,} printable characters.")
+        if self._create and not await self._keys.read("SELECT 1 FROM vault_key LIMIT 1"):
+            raise VaultError(
+                f"Nothing was erased, because the vault {self._keys.place} has never had a key. A mistyped URL creates "
+                "such a vault, so check the URL. If it is right, pass create=False."
+            )
         now_us = to_unix_us(datetime.now(UTC))
         if not isinstance(await self._key(digest), Erasure):
             await self._list.run(_LIST, digest, now_us, by, reason)

@@ -238,6 +238,23 @@ async def test_a_missing_or_wrong_key_is_an_error_and_not_an_erasure(site, tmp_p
             await vault.open(sealed)
 
 
+async def test_an_erasure_fails_in_the_vault_that_a_mistyped_url_has_created(tmp_path):
+    async with Vault(f"sqlite:///{tmp_path}/keys.db") as vault:
+        await vault.seal("ann", "x")
+        for _ in range(2):
+            async with Vault(f"sqlite:///{tmp_path}/kyes.db") as mistyped:
+                with pytest.raises(VaultError, match="kyes"):
+                    await mistyped.erase("ann")
+                assert await mistyped.erasure("ann") is None
+        await vault.erase("ann")
+        assert await vault.erase("never had a key")
+
+
+async def test_an_empty_vault_that_must_exist_records_an_erasure(site):
+    async with site.vault(), site.vault(create=False) as vault:
+        assert await vault.erase("ann") == await vault.erasure("ann")
+
+
 @pytest.mark.parametrize("which", ["keys", "list"])
 async def test_a_lost_database_is_an_error_and_is_not_created_anew(site, which):
     with pytest.raises(VaultError, match="no vault"):
@@ -292,6 +309,7 @@ def test_nothing_erased_ever_opens_and_nothing_else_ever_seems_erased(steps):
     async def run(site):
         vault, sealed, erased = site.vault(), [], set()
         await vault.start()
+        await vault.seal("a bystander", "x")
         backup, has_restored = await site.back_up("keys"), False
         for number, (action, subject) in enumerate(steps[:15]):
             if action == "seal" and subject not in erased:
@@ -347,6 +365,7 @@ async def test_datetimes_in_plain_lists_and_dicts_open_as_datetimes(tmp_path):
 
 async def test_erasures_are_listed_in_full_after_the_list_was_restored(site):
     async with site.vault() as vault:
+        await vault.seal("ann", "x")
         backup = await site.back_up("list")
         erasure = await vault.erase("ann")
         await site.restore("list", backup)
