@@ -303,6 +303,12 @@ class Writes:
         block.close()
 
 
+def token_of_all(written: Writes) -> str:
+    """Return a token for all entities. Unlike ``*``, it ignores unrelated dead letters from before ``written``."""
+    written._record.add(_ANY_ENTITY)  # noqa: SLF001 - a method would be public
+    return written.token
+
+
 def writes(*earlier: str) -> Writes:
     """Record the writes of a `with` block, so that any node can wait until it shows them.
 

@@ -54,7 +54,7 @@ class _Cursor(NamedTuple):
 
 
 class EventsRoute(Route):
-    """``GET /cart/{id}/events``. The id of each server-sent event is the entity's version."""
+    """``GET /cart/{id}/events``. The id of each server-sent event is the entity's version and the event's time."""
 
     kind = "events"
 
@@ -74,7 +74,7 @@ class EventsRoute(Route):
         self.returns = cast("Any", Union)[tuple(self._messages.values())]
         self.parameters = {
             "after": Parameter(_VERSION, "The last version that the client has seen.", 0),
-            "cursor": Parameter(str, "A version or an event's id. Like `after`, but the ids then detect a restore."),
+            "cursor": Parameter(str, "The id of the last event that the client has seen. It detects a restore."),
         }
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
@@ -106,7 +106,7 @@ class EventsRoute(Route):
                         if may_have_new_owner and not await self._streams.is_still_allowed(request):
                             return
                         may_have_new_owner = False
-                        yield self._chunk(stored, with_time="cursor" in request.arguments)
+                        yield self._chunk(stored)
                     if isinstance(stored.event, Deleted):
                         may_have_new_owner = True
         except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
@@ -114,10 +114,8 @@ class EventsRoute(Route):
             problem = problem_of(error, self.where, {}, wrote=False, keyed=False)
             yield b"event: problem\n" + data_field(problem.json())
 
-    def _chunk(self, stored: EventEnvelope[Any], *, with_time: bool) -> bytes:
-        id = b"%d" % stored.version
-        if with_time:
-            id += b"@%d" % to_unix_us(stored.time)
+    def _chunk(self, stored: EventEnvelope[Any]) -> bytes:
+        id = b"%d@%d" % (stored.version, to_unix_us(stored.time))
         message = self._messages[stored.event.__class__](stored.version, stored.time, stored.event)
         return b"id: %b\n%b" % (id, data_field(encode(message)))
 

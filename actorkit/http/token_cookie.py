@@ -10,14 +10,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from actorkit.errors import ConfigurationError, InvalidToken
-from actorkit.write_tokens import writes
+from actorkit.write_tokens import token_of_all, writes
 
 if TYPE_CHECKING:
     from aiohttp import web
 
 _NAME: Final = "actorkit-writes"
 _NO_WRITES: Final = writes().token
-_ALL_WRITES: Final = writes("*").token
 
 
 @dataclass(frozen=True)
@@ -70,7 +69,7 @@ class _Visit:
             value = ""
             max_age_s = 0
         elif self._cookie.parallel:
-            value = _ALL_WRITES
+            value = token_of_all(self.all)
         else:
             value = self.all.token
         header = f"{self._cookie.name}={value}; Max-Age={max_age_s}; Path=/; HttpOnly; SameSite=Lax"
@@ -117,15 +116,16 @@ class WriteTokenCookie:
         app: The ASGI application.
         name: The cookie's name.
         max_age_s: How long the browser keeps the cookie after its last write.
-        parallel: Set it if a page sends several writes at once, because the last response replaces the cookies of the
-            others. The token then covers all entities, and so needs the owners of all shards.
+        parallel: Whether a browser may send several writes at once. The last response replaces the cookies of the
+            others, so the token covers all entities, and needs the owners of all shards. With `False`, it covers only
+            the entities that were written one after the other.
 
     Raises:
         ConfigurationError: The name or the age is invalid.
     """
 
     def __init__(
-        self, app: Callable[..., Awaitable[None]], *, name: str = _NAME, max_age_s: int = 60, parallel: bool = False
+        self, app: Callable[..., Awaitable[None]], *, name: str = _NAME, max_age_s: int = 60, parallel: bool = True
     ) -> None:
         self._app = app
         self._cookie = _Cookie(name, max_age_s, parallel)
@@ -149,7 +149,7 @@ class WriteTokenCookie:
             await self._app(scope, receive, send_with_cookie)
 
     @staticmethod
-    def aiohttp(app: web.Application, *, name: str = _NAME, max_age_s: int = 60, parallel: bool = False) -> None:
+    def aiohttp(app: web.Application, *, name: str = _NAME, max_age_s: int = 60, parallel: bool = True) -> None:
         """Add the middleware to aiohttp's `app`. `name`, `max_age_s` and `parallel` are as for the class."""
         from aiohttp import web
 

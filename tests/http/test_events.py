@@ -81,7 +81,7 @@ async def test_a_stream_has_the_stored_and_the_new_events_of_the_listed_classes(
         assert first.pop("time").endswith("Z")
         assert first == {"type": "said", "version": 1, "event": {"text": "hi\n\nid: 9\x85\u2028\u2029"}}
         await room.move(1.5)
-        assert await anext(lines) == "id: 3"
+        assert (await anext(lines)).startswith("id: 3@")
         assert (await next_page(lines))["event"]["address"]["zipCode"] == "10115"
         await room.close()
         assert (await next_page(lines))["type"] == "actorkit.Deleted"
@@ -162,15 +162,21 @@ async def test_a_client_that_misses_events_before_a_deletion_learns_of_the_delet
 async def test_a_cursor_notices_that_another_event_has_taken_its_version(serve, system):
     http = await serve(**LISTED)
     await system.get(Room, "1").say("lost")
-    async with stream(http, "/room/1/events?cursor=0") as (_, lines):
+    async with stream(http, "/room/1/events") as (_, lines):
         assert await anext(lines) == "retry: 1000"
         last_id = (await anext(lines)).removeprefix("id: ")
     await system.get(Room, "1").say("next")
     async with ActorSystem("memory://", shards=1) as restored:
         await restored.get(Room, "1").say("other")
         after_restore = await serve(restored, **LISTED)
-        for cursor, headers in [(last_id, {}), ("1", {"Last-Event-ID": last_id})]:
-            path = f"/room/1/events?cursor={cursor}"
+        resumed = {"Last-Event-ID": last_id}
+        for query, headers in [
+            (f"?cursor={last_id}", {}),
+            ("", resumed),
+            ("?after=1", resumed),
+            ("?cursor=1", resumed),
+        ]:
+            path = f"/room/1/events{query}"
             assert problem(await after_restore.get(path, headers=headers)) == (409, "version-not-reached")
             async with stream(http, path, **headers) as (_, lines):
                 assert (await next_page(lines))["event"] == {"text": "next"}

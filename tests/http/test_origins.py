@@ -102,7 +102,7 @@ FOLLOW = """(cart) => {
   Object.assign(window, { byCookie: [], byToken: [], opened: 0, tokens: 0 });
   const source = new EventSource(cart + "/events", { withCredentials: true });
   source.onopen = () => opened++;
-  source.onmessage = (event) => byCookie.push(event.lastEventId);
+  source.onmessage = (event) => byCookie.push(event.lastEventId.split("@")[0]);
   follow(cart + "/events", () => ++tokens && "ann", (message) => byToken.push(message.version));
 }"""
 

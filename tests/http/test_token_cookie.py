@@ -90,13 +90,13 @@ async def test_the_cookie_collects_writes_and_survives_damage(system, kind):
 
     async def ask(ids, cookie):
         if kind == "asgi":
-            return await ask_asgi(system, ids, cookie)
+            return await ask_asgi(system, ids, cookie, parallel=False)
         async with client.get("/", params={"ids": ids}, headers={"Cookie": cookie}) as response:
             return await response.text(), response.headers.getall("Set-Cookie", [])
 
     app = web.Application()
     app.router.add_get("/", handler)
-    WriteTokenCookie.aiohttp(app)
+    WriteTokenCookie.aiohttp(app, parallel=False)
     async with HttpClient(HttpServer(app), cookie_jar=DummyCookieJar()) as client:
         assert await ask("", "") == ("", [])
         _, [first] = await ask("a", "actorkit-writes=dämaged")
@@ -107,6 +107,16 @@ async def test_the_cookie_collects_writes_and_survives_damage(system, kind):
         covered, [deletion] = await ask("", cookie[:-2])
         assert not covered
         assert "Max-Age=0;" in deletion
+
+
+async def test_the_cookie_that_arrives_last_covers_the_writes_that_were_sent_beside_it(system):
+    await ask_asgi(system, "a", "")
+    _, [header] = await ask_asgi(system, "b", "")
+    cookie = header.partition(";")[0]
+    covered, _ = await ask_asgi(system, "", cookie)
+    assert {"a", "b"} <= set(covered)
+    # Otherwise any old dead letter would fail the browser's reads of a table.
+    assert Scope(cookie.partition("=")[2], ["Bid"], 4).since > Scope("*", ["Bid"], 4).since
 
 
 async def test_the_options_of_the_cookie(system):
@@ -120,13 +130,13 @@ async def test_the_options_of_the_cookie(system):
 
 
 def with_cookie_under_asgi(api):
-    return uvicorn_of(WriteTokenCookie(api), lifespan="off")
+    return uvicorn_of(WriteTokenCookie(api, parallel=False), lifespan="off")
 
 
 @asynccontextmanager
 async def with_cookie_under_aiohttp(api):
     app = web.Application()
-    WriteTokenCookie.aiohttp(app)
+    WriteTokenCookie.aiohttp(app, parallel=False)
     app.add_subapp("/rpc", api.aiohttp())
     async with HttpServer(app) as server:
         yield str(server.make_url("/rpc"))
