@@ -150,6 +150,7 @@ async def export(projections: Projections, directory: Path) -> list[date]:
 
     ``slots.parquet`` is written each time, if a pool has slots.
     """
+    await asyncio.to_thread(directory.mkdir, mode=0o700, parents=True, exist_ok=True)
     states = projections.table(PoolStates)
     slots = projections.table(SlotStates)
     async with projections.engine.connect() as db:
@@ -172,6 +173,7 @@ async def export(projections: Projections, directory: Path) -> list[date]:
 async def _export(projections: Projections, rows: sa.Select[Any], columns: dict[str, str], file: Path) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
     lines = file.with_suffix(".json")
+    lines.touch(mode=0o600)
     with lines.open("wb") as opened:
         async with projections.engine.connect() as db:
             async for some in (await db.stream(rows)).mappings().partitions(10_000):
@@ -192,6 +194,7 @@ def _write(lines: Path, columns: dict[str, str], file: Path) -> None:
     duckdb.read_json(
         _literal(lines), hive_partitioning=False, format="newline_delimited", columns=columns
     ).write_parquet(str(unfinished.absolute()))
+    unfinished.chmod(0o600)
     os.replace(unfinished, file)
     lines.unlink()
 

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
@@ -205,16 +206,26 @@ class _Directory:
             file.seek(start)
             return file.read(min(size_bytes, os.fstat(file.fileno()).st_size))
 
+    @cached_property
+    def _file_mode(self) -> int:
+        """Private, unless an operator has shared the segments that exist. Nodes may run as another user."""
+        for folder, _, names in os.walk(self._root):
+            for file in (Path(folder, name) for name in names):
+                if SegmentName.parse(file.relative_to(self._root).as_posix()) is not None:
+                    with suppress(FileNotFoundError):  # A cleanup has just replaced it.
+                        return file.stat().st_mode & 0o644 | 0o600
+        return 0o600
+
     def _write(self, path: Path, data: bytes) -> None:
         created = [folder for folder in path.parents if not folder.exists()]
+        self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.parent.mkdir(parents=True, exist_ok=True)
         descriptor, part = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".part")
         try:
             with open(descriptor, "wb") as file:
                 file.write(data)
                 file.flush()
-                # Give the segment the read permissions of the archive's directory. Nodes often run as another user.
-                os.chmod(part, self._root.stat().st_mode & 0o644)
+                os.chmod(part, self._file_mode)
                 os.fsync(descriptor)
             os.replace(part, path)
         finally:

@@ -39,7 +39,7 @@ def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], Non
     if backup.exists():
         raise ConfigurationError(f"The file {backup} already exists. Choose another name, or delete it.")
     try:
-        with replacing(backup, like=journal) as part, ThreadPoolExecutor(1) as thread:
+        with replacing(backup) as part, ThreadPoolExecutor(1) as thread:
             size = journal.stat().st_size
             written = thread.submit(_write_backup, journal, part, schema)
             while wait([written], _POLL_S).not_done:
@@ -71,7 +71,7 @@ def restore(journal: Path, backup: Path) -> Path | None:
     if has_members(journal) or _has_older_nodes(journal):
         raise ConfigurationError(f"Nodes are using {journal}. Stop them before you restore it.")
     former = None
-    with replacing(journal, like=journal if journal.exists() else backup) as part:
+    with replacing(journal) as part:
         with closing(connect_read_only(backup)) as source, closing(sqlite3.connect(part, isolation_level=None)) as db:
             # Copy through SQLite, because a source that was in use has its newest commits in its WAL.
             source.backup(db)

@@ -10,17 +10,19 @@ from pathlib import Path
 
 
 @contextmanager
-def replacing(file: Path, *, like: Path) -> Generator[Path]:
+def replacing(file: Path) -> Generator[Path]:
     """Yield the path of an empty temporary file, which replaces ``file`` after the block.
 
-    The temporary file gets the same permissions as the file ``like``.
+    An existing file keeps its permissions. A new one is private to its owner.
     """
     part = file.with_name(f"{file.name}.part")
     # SQLite would apply a log that a killed attempt left behind to the new file.
     for suffix in ("", "-wal", "-shm", "-journal"):
         part.with_name(part.name + suffix).unlink(missing_ok=True)
-    part.touch(mode=stat.S_IMODE(like.stat().st_mode) | stat.S_IWUSR)
+    part.touch(mode=0o600)
     try:
+        if file.exists():
+            part.chmod(stat.S_IMODE(file.stat().st_mode) | stat.S_IWUSR)
         yield part
         sync(part)
         part.replace(file)

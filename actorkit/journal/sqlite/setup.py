@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from actorkit._util.private_files import create_private
 from actorkit.errors import ConfigurationError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.engine.checks import shards_of_new
 from actorkit.journal.engine.features import FEATURES_OFFSET, features_in
@@ -35,6 +36,7 @@ def connect(file: str, *, busy_timeout_s: float, cache_max_kib: int) -> sqlite3.
 
     Raises ``ConfigurationError``, and leaves the file unchanged, if the file is neither a journal nor empty.
     """
+    create_private(file)
     db = sqlite3.connect(file, isolation_level=None, timeout=busy_timeout_s, cached_statements=_STATEMENTS_CACHED)
     try:
         _identify(db, file)

@@ -145,7 +145,7 @@ def _migrate_alone(file: Path, busy_timeout_s: float, progress: Progress) -> Non
         assert schema is not None
         copy = file.with_name(f"{file.name}.schema-{schema}.bak")
         _log.info("journal.migrating", file=str(file), schema=schema, to_schema=newest_schema(), copy=str(copy))
-        with replacing(copy, like=file) as part, closing(sqlite3.connect(part)) as target:
+        with replacing(copy) as part, closing(sqlite3.connect(part)) as target:
             target.execute("PRAGMA journal_mode=OFF")
             db.backup(
                 target, pages=_PAGES_AT_ONCE, progress=lambda _, left, total: progress("copying", total - left, total)

@@ -8,6 +8,7 @@ from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.private_files import create_private
 from actorkit._util.stray_text import tidied
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings
@@ -25,6 +26,7 @@ def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngin
 
         return create_engine(url, settings=PostgresSettings(), password=password)
     engine = create_async_engine(f"sqlite+aiosqlite://{_sqlite_place(url)}", connect_args={"timeout": _LOCKED_MAX_S})
+    event.listen(engine.sync_engine, "do_connect", _create_file)
     event.listen(engine.sync_engine, "do_connect", add_authorizer)
     event.listen(engine.sync_engine, "connect", _set_up_sqlite)
     return engine
@@ -42,6 +44,12 @@ def _sqlite_place(url: str) -> str:
     if place.startswith("/"):
         place = "/" + meant_file(place[1:], "database")
     return place + mark + parameters
+
+
+def _create_file(_dialect: object, _record: object, arguments: list[str], options: dict[str, Any]) -> None:
+    # With ``uri=true``, the URL's own ``mode`` says whether SQLite may create the file.
+    if arguments[0] != ":memory:" and not options.get("uri"):
+        create_private(arguments[0])
 
 
 def _set_up_sqlite(connection: Any, _: object) -> None:
