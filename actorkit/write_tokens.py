@@ -303,10 +303,13 @@ class Writes:
         block.close()
 
 
-def token_of_all(written: Writes) -> str:
-    """Return a token for all entities. Unlike ``*``, it ignores unrelated dead letters from before ``written``."""
-    written._record.add(_ANY_ENTITY)  # noqa: SLF001 - a method would be public
-    return written.token
+class BrowserWrites(Writes):
+    """The writes of a browser, which may have sent others at the same time."""
+
+    def token_of_all(self) -> str:
+        """Return a token for all entities. Unlike ``*``, it ignores unrelated dead letters from before these writes."""
+        self._record.add(_ANY_ENTITY)
+        return self.token
 
 
 def writes(*earlier: str) -> Writes:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from actorkit.errors import ConfigurationError, InvalidToken
-from actorkit.write_tokens import token_of_all, writes
+from actorkit.write_tokens import BrowserWrites, writes
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -48,7 +48,7 @@ class _Visit:
                     tokens.append(writes(value.strip(' "')).token)
                 except InvalidToken:
                     self._is_damaged = True
-        self.all = writes(*tokens)
+        self.all = BrowserWrites(tokens)
         self._own = writes()
 
     @contextmanager
@@ -69,7 +69,7 @@ class _Visit:
             value = ""
             max_age_s = 0
         elif self._cookie.parallel:
-            value = token_of_all(self.all)
+            value = self.all.token_of_all()
         else:
             value = self.all.token
         header = f"{self._cookie.name}={value}; Max-Age={max_age_s}; Path=/; HttpOnly; SameSite=Lax"

@@ -128,6 +128,7 @@ async def test_checkpoints_of_lost_commits_are_void(url, file, tmp_path, has_new
 async def test_a_copy_has_no_checkpoints_and_an_operator_can_drop_them(url, tmp_path):
     await tool("verify", url)
     await tool("copy", url, f"sqlite:///{tmp_path}/copy.db")
+    await tool("check", url, "--forget-copy")
     assert await replays_of_start(f"sqlite:///{tmp_path}/copy.db") == len(IDS)
     await tool("drop-snapshots", url, "actorkit.views")
     assert await replays_of_start(url) == len(IDS)

@@ -279,6 +279,7 @@ async def test_an_erased_subject_and_a_value_of_another_vault_hold_the_run(tmp_p
         Vault(f"sqlite:///{tmp_path}/other.db") as other,
         ActorSystem(dependencies=[vault.override(keys)]) as system,
     ):
+        await keys.seal("ann", "x")
         await keys.erase("ann")
         for value, error in (None, "SubjectErased"), (await other.seal("bob", "x"), "SealedValueInvalid"):
             await system.get(with_vault, error).start(value)
