@@ -55,6 +55,8 @@ class Item(msgspec.Struct, frozen=True):
     """The bytes that the call counts against ``SIZE_MAX_BYTES``, before its handler has run."""
     expected: bytes = b""
     """For a read or a check of ``transact``; see ``checks.py``."""
+    may_ride: bool = True
+    """False if the transaction must not join a convoy."""
 
     @property
     def is_check(self) -> bool:

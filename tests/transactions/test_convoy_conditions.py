@@ -23,7 +23,7 @@ from tests.support.waiting import until
 from tests.transactions.bank import NotYet, TooLittle, Wallet, meanwhile
 from tests.transactions.consumer import stored
 from tests.transactions.reading import faults_of
-from tests.transactions.slow_journal import SlowJournal
+from tests.transactions.slow_journal import COMMIT_S, SlowJournal
 
 PLACES = pytest.mark.parametrize("place", ["a", "m", "z"], ids=["read first", "read between", "read last"])
 """The id of the price list, which orders it among the wallets ``hall`` and ``type``."""
@@ -232,6 +232,34 @@ async def test_checkouts_that_change_what_they_read_commit_one_after_another(act
     numbers = await asyncio.gather(*(sale.system.transact(take_number) for _ in range(12)))
     assert sorted(numbers) == list(range(12))
     await sale.check(paid=12, sold=12)
+
+
+@pytest.mark.parametrize(
+    ("read", "busy"),
+    [("hall", "hall z"), ("a", "a z")],
+    ids=["an entity that it changes", "an entity that it only reads"],
+)
+async def test_convoys_that_keep_changing_what_a_function_reads_do_not_starve_it(actor_system, read, busy):
+    system = await actor_system(Wallet, journal=SlowJournal())
+    await system.get(Wallet, "hall").deposit(1000)
+    is_done = False
+
+    async def keep_changing():
+        while not is_done:
+            await atomically(*(system.get(Wallet, id).deposit(1) for id in busy.split()))
+            await asyncio.sleep(COMMIT_S / 5)
+
+    async def buy():
+        for _ in range(5):
+            await system.transact(checkout, read, deadline_s=1)
+
+    changing = asyncio.gather(*(keep_changing() for _ in range(6)))
+    try:
+        await until(lambda: system.counters.convoys > 2)
+        assert await results_of([buy() for _ in range(4)]) == [None] * 4
+    finally:
+        is_done = True
+        await changing
 
 
 async def test_a_check_that_fails_fails_no_other_member(actor_system):
