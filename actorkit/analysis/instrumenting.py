@@ -56,6 +56,11 @@ def syntax_of(code: CodeType) -> ast.AST | None:
     return found[0][0]
 
 
+def matches_source(code: CodeType) -> bool:
+    """Return False if a function's file has changed since its import, or an import hook has rewritten the function."""
+    return code in _compiled(code.co_filename)
+
+
 def _definitions_of(code: CodeType) -> list[tuple[ast.AST, ast.stmt]]:
     outline = outline_of(_text_of(code.co_filename))
     if outline is None:

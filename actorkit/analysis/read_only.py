@@ -10,6 +10,8 @@ from __future__ import annotations
 import ast
 import builtins
 import math
+import re
+import sys
 from collections import ChainMap, Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -17,14 +19,16 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from inspect import isdatadescriptor, unwrap
 from types import FunctionType, MappingProxyType, MemberDescriptorType, ModuleType
 from typing import Any, Final, cast
 from uuid import UUID
 
 from actorkit.analysis.bytecode import reads_of
-from actorkit.analysis.instrumenting import syntax_of
+from actorkit.analysis.instrumenting import matches_source, syntax_of
 from actorkit.analysis.purity import CHANGING, INITIALIZERS, SPECIAL, classes_in, is_new, value_of
-from actorkit.analysis.sources import is_own_module
+from actorkit.analysis.sources import is_own_module, top_of
+from actorkit.serialization.model_types import Foreign
 from actorkit.serialization.models import all_parts
 from actorkit.serialization.values import fields_of
 
@@ -46,6 +50,9 @@ _FILLERS: Final = frozenset({"add", "append", "extend", "pop", "reverse", "setde
 _NUMBERS: Final = frozenset({"Decimal", "timedelta"})
 _BASES: Final = frozenset({"abc", "actorkit", "builtins", "enum", "msgspec", "pydantic", "typing"})
 """The packages whose classes a user's class may derive from. Their constructors change no argument."""
+_TRUSTED: Final = _BASES | sys.stdlib_module_names | {"attr"}
+"""The packages whose part of a declared class need not be read. Another library's ``get`` may well change something."""
+_OPERATOR: Final = re.compile(r"__[ri]?(add|sub|mul|matmul|truediv|floordiv|mod|pow|lshift|rshift|and|or|xor)__")
 
 
 class ReadOnly:
@@ -63,6 +70,8 @@ class ReadOnly:
         parts = all_parts(entity_type.by_stored_name[name].signature.as_record())
         declared = [*classes_in(self._state), *(getattr(part, "cls", object) for part in parts)]
         _require(defaultdict not in declared)
+        # The real class of such a value is unknown. It may be a ``defaultdict`` too.
+        _require(not any(isinstance(cls, type) and issubclass(cls, Foreign) for cls in declared))
         for cls in (entity_type.cls, *declared):
             self._add_class(getattr(cls, "__origin__", cls))
         self._read(entity_type.functions[name])
@@ -87,24 +96,29 @@ class ReadOnly:
     def _is_own(self, module: object) -> bool:
         return is_own_module(str(module), self._state)
 
+    def _is_trusted(self, module: object) -> bool:
+        return top_of(str(module)) in _TRUSTED and not self._is_own(module)
+
     def _add_class(self, cls: Any) -> None:
         if cls in self._classes:
             return
         self._classes.add(cls)
-        for base in cls.__mro__:
-            if not self._is_own(base.__module__):
-                continue
+        bases = [base for base in cls.__mro__ if not self._is_trusted(base.__module__)]
+        names = {name for base in bases for name in cast("Mapping[str, Any]", vars(base))}
+        # The result of an operator counts as a new collection, whose ``add`` is that of ``set``.
+        _require(names.isdisjoint(_FILLERS) or not any(map(_OPERATOR.fullmatch, names)))
+        for base in bases:
             for name, member in list(cast("Mapping[str, Any]", vars(base)).items()):
                 if not SPECIAL.fullmatch(name):
                     self._members[base, name] = member
-                elif self._is_written_by_user(getattr(member, "__func__", member)):
+                elif self._must_be_read(unwrap(getattr(member, "__func__", member))):
                     # Python calls a special method without its name.
                     self._admit_member(member, base, name)
 
-    def _is_written_by_user(self, member: object) -> bool:
+    def _must_be_read(self, member: object) -> bool:
         if not isinstance(member, FunctionType) or member.__code__.co_filename.startswith("<"):
             return False
-        return self._is_own(member.__globals__.get("__name__"))
+        return not self._is_trusted(member.__globals__.get("__name__"))
 
     def _admit_member(self, member: Any, cls: Any, name: str) -> None:
         # A field has no code. A handler's name gives a call, which a query cannot send.
@@ -137,8 +151,12 @@ class ReadOnly:
         else:
             _require(isinstance(value, type) and (self._is_own(value.__module__) or issubclass(value, Exception)))
             for base in value.__mro__:
-                _require(self._is_own(base.__module__) or base.__module__.partition(".")[0] in _BASES)
-            # A model's validator may change its input.
+                if self._is_own(base.__module__):
+                    _require(not any(map(_is_setter, vars(base).values())))
+                else:
+                    _require(top_of(base.__module__) in _BASES)
+            # A validator or a converter may change its input.
+            _require(not any(each.converter or each.validator for each in getattr(value, "__attrs_attrs__", ())))
             _require("'function-" not in str(getattr(value, "__pydantic_core_schema__", "")))
             self._add_class(value)
 
@@ -148,6 +166,7 @@ class ReadOnly:
         self._functions.add(function)
         code = function.__code__
         _require(self._is_own(function.__globals__.get("__name__")))
+        _require(matches_source(code))
         syntax = cast("Any", syntax_of(code))
         _require(isinstance(syntax, ast.FunctionDef | ast.Lambda))
         variables: dict[str, Any] = {}
@@ -182,6 +201,13 @@ class ReadOnly:
                 _require(isinstance(node.value, ast.Name) and node.value.id in made)
             elif not (is_initializer and ast.unparse(node) == f"super().{code.co_name}"):
                 self._attributes.add(node.attr)
+
+
+def _is_setter(member: Any) -> bool:
+    """Return whether a class's member runs code of its own when a constructor assigns to it."""
+    if isinstance(member, property):
+        return member.fset is not None
+    return isdatadescriptor(member) and top_of(member.__class__.__module__) not in _TRUSTED
 
 
 def _made_in(nodes: list[ast.AST]) -> set[str]:

@@ -1,6 +1,7 @@
 """A query that only reads gets the state without a copy. No other query can change it, however it tries."""
 
 import heapq
+import importlib
 import math
 import operator
 import sys
@@ -9,9 +10,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property, wraps
+from functools import cached_property, lru_cache, wraps
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+import attrs
+import pydantic
 import pytest
 
 from actorkit import HandlerFailed, Rejected, State, StateActor, command, field, published, query
@@ -185,6 +189,45 @@ class Drain:
         return values.pop()
 
 
+class Ranking:
+    def __init__(self, values):
+        self.values = values
+
+    @property
+    def values(self):
+        return self._values
+
+    @values.setter
+    def values(self, values):
+        values.sort()
+        self._values = values
+
+
+@attrs.define
+class Converted:
+    values: list[int] = attrs.field(converter=with_default)
+
+
+@dataclass
+class Bag:
+    values: list[int]
+
+    def __or__(self, other):
+        return Bag(self.values or other.values)
+
+    def add(self, value):
+        self.values.append(value)
+
+
+@dataclass(eq=False)
+class Queue:
+    values: list[int]
+
+    @lru_cache  # noqa: B019
+    def __getitem__(self, index):
+        return self.values.pop(index)
+
+
 class Meddler(Filled[Cart], name="state.meddler"):
     @property
     def next_number(self) -> int:
@@ -262,6 +305,23 @@ class Meddler(Filled[Cart], name="state.meddler"):
     @query
     def by_special_method(self) -> bool:
         return self.state.numbers in Drain()
+
+    @query
+    def by_wrapped_special_method(self) -> int:
+        return Queue(self.state.numbers)[0]
+
+    @query
+    def by_setter(self) -> None:
+        Ranking(self.state.numbers)
+
+    @query
+    def by_converter(self) -> None:
+        Converted(self.state.numbers)
+
+    @query
+    def by_result_of_an_operator(self) -> None:
+        bag = Bag(self.state.numbers) | Bag([])
+        bag.add(1)
 
     @query
     def by_default(self) -> None:
@@ -343,6 +403,96 @@ class Watcher(StateActor[Seen], name="state.watcher"):
 async def test_a_missing_key_of_a_defaultdict_does_not_stay(actor_system):
     watcher = (await actor_system(Watcher)).get(Watcher, "w")
     assert [await watcher.look(id) for id in "abc"] == [1, 1, 1]
+
+
+class Tally(pydantic.BaseModel):
+    by_id: defaultdict[str, int] = pydantic.Field(default_factory=lambda: defaultdict(int))
+
+
+class Tallied(State):
+    tally: Tally = field(default_factory=Tally)
+
+
+class ModelWatcher(StateActor[Tallied], name="state.model-watcher"):
+    @query
+    def look(self, id: str) -> int:
+        return self.state.tally.by_id[id] + len(self.state.tally.by_id)
+
+
+async def test_a_missing_key_of_a_defaultdict_in_a_model_does_not_stay(actor_system):
+    watcher = (await actor_system(ModelWatcher)).get(ModelWatcher, "w")
+    assert [await watcher.look(id) for id in "abc"] == [1, 1, 1]
+
+
+LIBRARY = """
+from dataclasses import dataclass, field
+
+@dataclass
+class Rota:
+    names: list[str] = field(default_factory=lambda: ["ann", "bob"])
+
+    def get(self):
+        self.names.reverse()
+        return self.names[0]
+"""
+PROGRAM = """
+from actorkit import State, StateActor, field, query
+from {library} import Rota
+
+class Duty(State):
+    rota: Rota = field(default_factory=Rota)
+
+class Desk(StateActor[Duty], name="state.desk"):
+    @query
+    def names(self) -> list[str]:
+        return self.state.rota.names
+
+    @query
+    def who(self) -> str:
+        return self.state.rota.get()
+
+    @query
+    def last(self) -> str:
+        return self.state.rota.names.pop()
+"""
+
+
+@pytest.fixture
+def program(tmp_path, monkeypatch):
+    """A module whose state has a record from an installed library."""
+    library = f"library_{tmp_path.name}"
+    name = f"program_{tmp_path.name}"
+    installed = tmp_path / "site-packages"
+    installed.mkdir()
+    (installed / f"{library}.py").write_text(LIBRARY)
+    (tmp_path / f"{name}.py").write_text(PROGRAM.format(library=library))
+    monkeypatch.syspath_prepend(installed)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield importlib.import_module(name)
+    del sys.modules[name]
+    del sys.modules[library]
+
+
+async def test_a_method_of_a_library_is_not_harmless_by_its_name(actor_system, monkeypatch, program):
+    desk = (await actor_system(program.Desk)).get(program.Desk, "d")
+    with pytest.raises(HandlerFailed, match="who changed Duty"):
+        await desk.who()
+    encoded = counted_encodings(monkeypatch, program.Desk)
+    assert await desk.names() == ["ann", "bob"]
+    assert encoded == []
+
+
+def edit(module, old, new):
+    path = Path(module.__file__)
+    path.write_text(path.read_text().replace(old, new))
+
+
+async def test_a_source_that_was_edited_after_the_import_proves_nothing(actor_system, program):
+    edit(program, ".pop()", "[-1]")
+    desk = (await actor_system(program.Desk)).get(program.Desk, "d")
+    with pytest.raises(HandlerFailed, match="last changed Duty"):
+        await desk.last()
+    assert await desk.names() == ["ann", "bob"]
 
 
 class Cached(Filled[Cart], name="state.cached"):
