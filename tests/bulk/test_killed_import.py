@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from statistics import mean
 
 import pytest
 
@@ -34,6 +35,7 @@ async def run_import(journal, entities, *, killed_at=None):
             await process.wait()
 
 
+@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize(
     "entities", [1_000, pytest.param(100_000, marks=[pytest.mark.heavy, pytest.mark.timeout(900)])]
 )
@@ -62,8 +64,8 @@ async def test_an_import_that_is_killed_and_run_again_ends_exact(tmp_path, entit
             live_calls = await traffic
         assert status == 0
         assert len(blocks) == 10
-        # The calls in flight take some thousand blocks. A leak takes at least one for each call.
-        assert blocks[-2] - blocks[1] < 10_000
+        # The count rises and falls by about 25,000. At full size, one leaked block for each call adds 50,000 here.
+        assert mean(blocks[5:]) - mean(blocks[:5]) < 25_000
         imported = call_many(system.get(Ledger, str(number)).entered() for number in range(entities))
         assert [outcome.reply async for outcome in imported] == [[number] for number in range(entities)]
         live = call_many(system.get(Ledger, f"live-{number}").entered() for number in range(50))
