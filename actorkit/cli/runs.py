@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import AsyncIterator, Container
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -445,13 +446,15 @@ def _act_on(
         selected = msgspec.structs.replace(wanted.runs, phases=wanted.runs.phases or phases)
         pids = named or await _selection(store, selected, key)
         failures: list[str] = []
+        effects: Counter[run_actions.Effect] = Counter()
         async with _client(wanted.journal) as system:
             async for outcome in _with_progress(run_actions.act_on(system.runner, pids, action, key=key), len(pids)):
+                effects[outcome.effect] += 1
                 if outcome.error:
                     failures.append(printable(f"{outcome.run}: {outcome.error}"))
                 for note in outcome.notes:
                     click.echo(printable(f"{outcome.run}: {note}"), err=notes_to_stderr)
-        click.echo(f"{len(pids) - len(failures)} {done}")
+        click.echo(f"{effects['done']} {done}{run_actions.summary_of(effects)}")
         await _print_pauses(store, {pid.type for pid in pids})
         if failures:
             raise click.ClickException("\n".join(["The command failed for these runs:", *failures]))

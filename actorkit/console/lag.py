@@ -42,7 +42,7 @@ class Watched:
     def status(self) -> str:
         if self.row.state in ("paused", "stopped"):
             return self.row.state
-        if self.problem:
+        if self.lag.problem or (self.row.problem and not self.row.is_warning):
             return "stopped"
         if self.looks[-1][0] - self.moved_s >= _STALLED_S:
             return "stalled"

@@ -43,14 +43,18 @@ _NOTICES: Final = {
     "rewind": "The run was rewound.",
     "fork": "This is the new fork.",
     "drain": "The node is handing over its shards, and will then exit.",
+    "dismiss": "The lost node was dismissed.",
     "retried": "The selected dead letters are being retried.",
     "dropped": "The selected dead letters were dropped.",
+    "dropping": "The selected dead letters are being dropped. They stay here until their projection has done that.",
+    "all-gone": "Nothing was changed: the selected dead letters had already been retried or dropped.",
+    "unchanged": "Nothing was changed: the schedule was already in that state.",
     "gone": "Some of the selected dead letters had already been retried or dropped. The others were handled.",
     "pause": "Paused.",
     "resume": "Resumed.",
     "override": "The override was set.",
     "reset": "The overrides were removed.",
-    "trigger": "An extra run was triggered.",
+    "trigger": "An extra run was triggered. Unless runs may overlap, it waits for the previous one.",
 }
 """What a page says after an action, by its ``done`` parameter. A link cannot put its own text there."""
 
@@ -120,6 +124,16 @@ class Page:
             if not (each.isascii() and each.isdigit() and len(each) <= _NUMBER_MAX_DIGITS):
                 raise PageError(400, "Invalid parameter", f"{name} must be a whole number, not {each!r:.60}.")
         return list(map(int, given))
+
+    def fraction(self, name: str) -> float | None:
+        if not (given := self.text(name).strip()):
+            return None
+        try:
+            return float(given)
+        except ValueError:
+            raise PageError(
+                400, "Invalid parameter", f"{name} must be a number such as 1.5, not {given!r:.60}."
+            ) from None
 
     def time(self, name: str) -> datetime | None:
         if not (given := self.text(name).strip()):

@@ -18,6 +18,7 @@ from actorkit.console.charts import sparkline
 from actorkit.console.tree import brief, excerpt_of, path_text, shortened
 from actorkit.ids import link_time_us
 from actorkit.queries.run_activity import shown_phases
+from actorkit.queries.values import time_of
 from actorkit.transactions.history import EXPLANATIONS
 
 ROOT: Final = "/console"
@@ -28,7 +29,7 @@ _TONES: Final = {
     "ok": ("done", "up"),
     "info": ("running", "joining", "catching up", "retry", "drop"),
     "warning": ("held", "leaving", "paused", "stalled"),
-    "error": ("stuck", "unreachable", "stopped", "parked"),
+    "error": ("stuck", "unreachable", "lost", "stopped", "parked"),
     "accent": ("waiting",),
 }
 
@@ -125,6 +126,7 @@ def templates() -> jinja2.Environment:
         path=path_text,
         ref=_ref,
         sparkline=sparkline,
+        time_of=time_of,
         tone=_tone,
         utc=_utc,
         visible=_visible,

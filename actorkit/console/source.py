@@ -32,6 +32,8 @@ from actorkit.workflow.storage.failing import blocking_runs, failing_runs
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
+    from actorkit.clustering import Clustering
+
 
 T = TypeVar("T")
 
@@ -67,6 +69,7 @@ class Client(Protocol):
     """The parts of an ``ActorSystem`` that actions need."""
 
     runner: RunHost
+    clustering: Clustering
 
     def get(self, cls: Any, id: str) -> Any: ...
 

@@ -12,11 +12,14 @@ from typing import Final, NamedTuple
 import aiohttp
 import msgspec
 
+from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.losses import LOSSES, Loss, merged
 from actorkit.cluster.member import Member
-from actorkit.cluster.membership import present_facts, present_members
+from actorkit.cluster.membership import facts_in, present_facts, present_members
 from actorkit.cluster.tasks import STANDBY, TaskReport, task_reports
 from actorkit.errors import ConfigurationError
 from actorkit.journal.partitioned.groups import missing_partitions
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
 from actorkit.operations.members import MemberView
@@ -25,6 +28,8 @@ from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 _SILENT_S: Final = 3.0
 _SAMPLES_TIMEOUT_S: Final = 1.5
 _DRAIN_TIMEOUT_S: Final = 10.0
+_DISMISS_TIMEOUT_S: Final = 10.0
+_POLL_S: Final = 0.1
 _decode_samples: Final = msgspec.json.Decoder(list[Sample]).decode
 
 
@@ -52,6 +57,24 @@ async def cluster_tasks(store: Store, members: Sequence[Member]) -> dict[str, tu
     ]
     # Between two turns, the last one is shown.
     return dict(sorted(reports, key=lambda each: (each[1][1].status != STANDBY, each[1][1].place)))
+
+
+async def lost_nodes(store: Store) -> list[Loss]:
+    """Return the nodes that have vanished without leaving, and have neither returned nor been dismissed."""
+    if 0 in missing_partitions() or parts_of(store).read_only:
+        return []
+    nodes = [presence for presence, member in await present_members(store) if not member.client]
+    facts = [facts_in(presence).get(LOSSES, "[]") for presence in nodes]
+    return [loss for loss in merged(facts) if loss.is_open]
+
+
+async def dismiss_losses(store: Store, cluster: Cluster, losses: Sequence[Loss]) -> None:
+    """Close these losses, and wait until a node has published that, because a client may exit next."""
+    cluster.dismiss(losses)
+    nodes = {loss.node for loss in losses}
+    async with asyncio.timeout(_DISMISS_TIMEOUT_S):
+        while any(loss.node in nodes for loss in await lost_nodes(store)):
+            await asyncio.sleep(_POLL_S)
 
 
 class MemberWatch:

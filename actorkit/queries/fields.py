@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import is_dataclass
 from itertools import islice
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ import msgspec
 from actorkit.persistence.history import plain
 from actorkit.persistence.recovering.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
+from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import Sealed
 
 CHANGES_MAX: Final = 50
@@ -34,7 +36,8 @@ class FieldChange(msgspec.Struct, frozen=True):
 
 def field_changes(before: Any, after: Any, state: Any) -> list[FieldChange]:
     """Compares two plain states. ``state`` is the object that ``after`` was made from: it has the field names."""
-    return [_named(change, before, state) for change in islice(changes(before, after), CHANGES_MAX)]
+    named = (_named(change, before, state) for change in changes(before, after))
+    return list(islice(filter(None, named), CHANGES_MAX))
 
 
 def members(value: Any) -> dict[Any, Any] | list[Any] | None:
@@ -89,8 +92,11 @@ class ChangeTracker:
         return [*changes(before, self.state)]
 
 
-def _named(change: Change, before: Any, state: Any) -> FieldChange:
-    """Adds the old value, and replaces the positions in ``array_like`` structs with their field names."""
+def _named(change: Change, before: Any, state: Any) -> FieldChange | None:
+    """Adds the old value, and replaces the positions in ``array_like`` structs with their field names.
+
+    Returns ``None`` for another order of a set, which is no difference.
+    """
     path: list[str | int] = []
     old, live = before, state
     for part in change.path:
@@ -100,7 +106,12 @@ def _named(change: Change, before: Any, state: Any) -> FieldChange:
             index = part - (live.__struct_config__.tag is not None)
             part = names[index] if 0 <= index < len(names) and change.op == "set" else part
         path.append(part)
-        live = _member(members(live) if live is not msgspec.UNSET else None, part)
+        if is_dataclass(live) or is_model(type(live)):
+            live = getattr(live, str(part), msgspec.UNSET)
+        else:
+            live = _member(members(live) if live is not msgspec.UNSET else None, part)
+    if change.op == "reorder" and isinstance(live, set | frozenset):
+        return None
     new = change.value
     if isinstance(live, msgspec.Struct) and isinstance(new, list | tuple):
         new = plain(members(live))

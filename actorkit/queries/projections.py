@@ -42,6 +42,8 @@ class ProjectionRow(msgspec.Struct, frozen=True):
     """The number of journal records that it has consumed."""
     dead_letters: int
     problem: str
+    is_warning: bool = False
+    """True if the ``problem`` is only that the handlers have changed, which stops nothing."""
 
 
 class Lag(msgspec.Struct, frozen=True):
@@ -91,6 +93,7 @@ async def list_projections(engine: AsyncEngine) -> list[ProjectionRow]:
             position=int(positions.get((row.name, row.version), 0)),
             dead_letters=letters.get((row.name, row.version), 0),
             problem=row.problem or changed_handlers(row.name, row.version, row.events),
+            is_warning=not row.problem and bool(changed_handlers(row.name, row.version, row.events)),
         )
         for row in states
     ]

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, get_type_hints
 import msgspec
 from msgspec import inspect
 
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.queries.typed_json import read_typed
 from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import check_size
@@ -18,6 +18,7 @@ from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import is_model
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.state import RunState
+from actorkit.workflow.run_context import digest_of
 
 _WAITS_MAX: Final = 200
 _BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
@@ -96,6 +97,14 @@ def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
         raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None
     return value
+
+
+def digest_of_json(about: str) -> bytes:
+    """Return the hash of an ``about=`` value that is given as JSON. Raises ``ConfigurationError``."""
+    try:
+        return digest_of(msgspec.json.decode(about))
+    except (msgspec.MsgspecError, RecursionError, DeclarationError) as error:
+        raise ConfigurationError(f'About must be JSON, such as "o-17" with its quotes, or 17: {error}.') from None
 
 
 def _signal_class(name: str, workflow: Any) -> type:

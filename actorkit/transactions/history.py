@@ -25,6 +25,8 @@ EXPLANATIONS: Final[dict[Status, str]] = {
     "removed": "removed by retention",
     "unreadable": "cannot be read now",
 }
+_SCANNED_MAX: Final = 20_000
+_SCANNED_PER_SHARD_MAX: Final = 500
 
 
 class Participant(msgspec.Struct, frozen=True):
@@ -132,6 +134,16 @@ async def read_transaction(store: Store, record: Recorded) -> StoredTransaction 
         participants.append(Participant(share.stream, calls, status, *versions))
     summary = TransactionSummary(id, participants, may_have_more=described.layout is Layout.EXCERPT)
     return StoredTransaction(summary, described, events)
+
+
+async def recent_event_of(store: Store, id: str) -> str:
+    """Return the id of an event of a transaction, or an empty string. No index has it, so this scans new records."""
+    count = min(_SCANNED_MAX // store.shards, _SCANNED_PER_SHARD_MAX)
+    for shard in await store.status():
+        for record in await store.read_log(shard.shard, after=max(shard.head - count, 0), limit=count):
+            if record.sequence and transaction_id(record) == id:
+                return f"{record.stream}/{record.sequence}"
+    return ""
 
 
 async def _listing_of(store: Store, described: TransactionRecord, known: Recorded) -> TransactionRecord:

@@ -1,4 +1,4 @@
-"""``python -m tests.console.node DIRECTORY NAME`` runs a node of the bank, and prints the address of its console."""
+"""``python -m tests.console.node DIRECTORY NAME [JOURNAL]`` runs a node of the bank, and prints its console's URL."""
 
 import asyncio
 import sys
@@ -9,8 +9,9 @@ from actorkit.projection import Projections
 from tests.console.bank import SCHEDULES, ConTotals
 
 
-async def serve(directory: str, name: str) -> None:
-    journal, operations = f"sqlite:///{directory}/journal.db", "127.0.0.1:0"
+async def serve(directory: str, name: str, journal: str = "") -> None:
+    journal = journal or f"sqlite:///{directory}/journal.db"
+    operations = "127.0.0.1:0"
     async with (
         ActorSystem(journal, name=name, shards=16, operations=operations, schedules=SCHEDULES) as system,
         Projections(system, f"sqlite:///{directory}/tables.db", [ConTotals]),

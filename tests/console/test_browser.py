@@ -285,7 +285,7 @@ async def dead_letters_are_retried_and_dropped(bank, page):
     await events.get_by_role("checkbox").check()
     page.once("dialog", lambda dialog: dialog.accept())
     await events.get_by_role("button", name="Drop selected").click()
-    await expect(page.locator(".callout")).to_contain_text("were dropped")
+    await expect(page.locator(".callout")).to_contain_text("are being dropped")
     await reload_until(page, events.get_by_text("No events wait"))
 
 
@@ -316,7 +316,7 @@ async def the_cluster_page_follows_a_death_and_a_drain(bank, page):
     rows = {name: page.get_by_role("row").filter(has=page.get_by_role("rowheader", name=name)) for name in bank.nodes}
     await expect(rows["n3"]).to_contain_text("up")
     bank.nodes["n3"].process.kill()
-    await expect(rows["n3"]).to_contain_text("gone")
+    await expect(rows["n3"]).to_contain_text("lost")
 
     await rows["n2"].get_by_role("link", name="Drain").click()
     await page.get_by_role("button", name="Drain the node").click()

@@ -49,6 +49,7 @@ async def test_the_console_sets_shows_and_resets_overrides(tmp_path):
         await visitor.sign_in(PAGE)
         for wrong in {"at_once": ""}, {"per_second": "x"}, {"per_second": "nan"}, {"key": "a"}, {"scope": "key"}:
             assert (await visitor.post("/limit/override", form | wrong)).status == 400
+        assert "such as 1.5" in (await visitor.post("/limit/override", form | {"per_second": "1,5"})).text
         assert (await visitor.post("/limit/override", form | {"limit": "other"})).status == 404
         assert (await visitor.post("/limit/override", form)).status == 303
         for path in PAGE, url("/limits"):

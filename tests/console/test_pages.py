@@ -251,7 +251,7 @@ async def test_a_bulk_action_skips_a_run_that_has_left_the_phase(bank, visitor):
     await reaches(run, "waiting")
     await visitor.sign_in()
     answer = await visitor.post("/runs/action", {"action": "terminate", "phase": "held", "ref": "con_order/moved on"})
-    assert "0 runs terminated, 1 failed" in answer.text
+    assert "0 runs terminated, 1 unchanged" in answer.text
     assert (await run.status()).phase in ("waiting", "running")
 
 

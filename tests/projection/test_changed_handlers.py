@@ -1,6 +1,7 @@
 """Other code has computed the rows: a table is built again by itself, and a projection with its own SQL reports it."""
 
 import asyncio
+import json
 import os
 import sys
 from contextlib import AsyncExitStack
@@ -382,6 +383,7 @@ async def test_a_projections_changed_handler_is_listed_until_a_rebuild_and_stops
         assert await problem_of(system, url, Failing()) == ""
         await cli(url, "resume", "log")
         assert "projected.reserved have changed" in (await cli(url, "list")).output
+        assert json.loads((await cli(url, "list", "--json")).stdout)[0]["is_warning"]
         await cli(url, "rebuild", "log")
         assert await run(system, url, Failing(), VERSIONS) == [(1,)]
         assert "have changed" not in (await cli(url, "list")).output

@@ -13,7 +13,7 @@ from actorkit.console.rendering import url
 from actorkit.journal.parts import parts_of
 from actorkit.operations.activity import ShardedSample
 from actorkit.operations.members import MemberView, members_of
-from actorkit.queries.cluster import NodeActivity, cluster_tasks, drain_node
+from actorkit.queries.cluster import NodeActivity, cluster_tasks, dismiss_losses, drain_node, lost_nodes
 
 _SHARDS_DRAWN_MAX: Final = 1_024
 _COLOURS: Final = 6
@@ -25,10 +25,12 @@ async def cluster(page: Page) -> web.Response:
     owned = Counter(shard.owner for shard in shards)
     owners = sorted(owner for owner in owned if owner)
     members = await page.source.host.members()
+    lost = {loss.node.incarnation: loss for loss in await lost_nodes(page.source.store)}
     count = len(page.survey.partitions)
     return page.render(
         "cluster.html",
-        nodes=nodes,
+        nodes=[node for node in nodes if node.member.incarnation not in lost],
+        losses=list(lost.values()),
         clients=sorted(member.node.name for member in members if member.client),
         releases={member.node.incarnation: member.release or "0.2.0 or earlier" for member in members},
         tasks=await cluster_tasks(page.source.store, members),
@@ -76,6 +78,17 @@ async def drain(page: Page) -> web.Response:
     return redirect(url("/cluster", done="drain"))
 
 
+async def dismiss(page: Page) -> web.Response:
+    store = page.source.store
+    losses = [loss for loss in await lost_nodes(store) if loss.node.incarnation in page.texts("node")]
+    if not losses:
+        raise PageError(404, "That node is no longer listed as lost", "It has returned, or was already dismissed.")
+    async with page.source.host.client() as client:
+        page.log_action("node.dismiss", [loss.node.name for loss in losses])
+        await dismiss_losses(store, client.clustering.cluster, losses)
+    return redirect(url(done="dismiss"))
+
+
 async def _member(page: Page) -> MemberView:
     """The form names an incarnation, so a node that has restarted since is not drained by mistake."""
     for member in members_of(await page.source.host.members()).members:
@@ -88,4 +101,5 @@ ROUTES: Final = [
     Route("GET", "/cluster", cluster),
     Route("GET", "/cluster/drain", confirm_drain),
     Route("POST", "/cluster/drain", drain, "act"),
+    Route("POST", "/cluster/dismiss", dismiss, "act"),
 ]

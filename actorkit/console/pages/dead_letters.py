@@ -35,7 +35,8 @@ async def _letters(page: Page, database: Database) -> list[Any]:
 async def resolve_messages(page: Page) -> web.Response:
     store, (how, ids) = page.source.store, _selection(page)
     page.log_action(f"message.{how}", ids)
-    return _back(how, not await resolve_rejected(store, ids, how))
+    unknown = await resolve_rejected(store, ids, how)
+    return _back({"retry": "retried", "drop": "dropped"}[how], len(ids) - len(unknown), len(ids))
 
 
 async def resolve_events(page: Page) -> web.Response:
@@ -43,7 +44,8 @@ async def resolve_events(page: Page) -> web.Response:
     from actorkit.queries.projections import resolve_dead_letters
 
     page.log_action(f"dead_letter.{how}", ids, database=database.name)
-    return _back(how, await resolve_dead_letters(database.engine, ids, how) == len(ids))
+    changed = await resolve_dead_letters(database.engine, ids, how)
+    return _back({"retry": "retried", "drop": "dropping"}[how], changed, len(ids))
 
 
 def _selection(page: Page) -> tuple[Literal["retry", "drop"], list[int]]:
@@ -53,8 +55,12 @@ def _selection(page: Page) -> tuple[Literal["retry", "drop"], list[int]]:
     return ("retry" if action == "retry" else "drop"), ids
 
 
-def _back(how: str, is_complete: bool) -> web.Response:
-    return redirect(url("/dead-letters", done=("retried" if how == "retry" else "dropped") if is_complete else "gone"))
+def _back(done: str, changed: int, selected: int) -> web.Response:
+    if not changed:
+        done = "all-gone"
+    elif changed < selected:
+        done = "gone"
+    return redirect(url("/dead-letters", done=done))
 
 
 ROUTES: Final = [

@@ -61,6 +61,8 @@ async def entity(page: Page) -> web.Response:
         is_earlier = version and version < (await stored_state(store, RunEntity, name)).began_at
         return redirect(url("/run", id=name, until=version if is_earlier else None))
     if (time := page.time("at")) is not None:
+        # Pages cut times off after the milliseconds, and such a time must find its event.
+        time = time.replace(microsecond=time.microsecond // 1000 * 1000 + 999)
         return redirect(url("/entity", id=name, version=await version_at(store, name, time)))
     if page.text("ref"):
         return redirect(url("/entity", id=name, version=version))

@@ -32,13 +32,13 @@ async def override(page: Page) -> web.Response:
     name, scope, key = (await _find(page, unquote(page.text("limit")))).name, page.text("scope"), page.text("key")
     if scope not in (TOTAL, EACH_KEY, "key") or bool(key) != (scope == "key"):
         raise PageError(400, "Invalid override", 'Choose the rule "One key" and give the key, or leave the key empty.')
-    at_once, rate, burst = page.number("at_once"), page.text("per_second"), page.number("burst")
+    at_once, rate, burst = page.number("at_once"), page.fraction("per_second"), page.number("burst")
     async with page.source.host.client() as client:
         try:
             call = LimitControl(name).override(
                 client,
                 at_once=at_once,
-                per_second=float(rate) if rate else None,
+                per_second=rate,
                 burst=1 if burst is None else burst,
                 key=key or None,
                 each_key=scope == EACH_KEY,

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from aiohttp import web
 
+from actorkit.cluster.losses import Loss
 from actorkit.cluster.tasks import TaskReport
 from actorkit.console.caching import Cached
 from actorkit.console.charts import Chart, chart_of
@@ -22,7 +23,7 @@ from actorkit.limits import LimitStatus
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.operations.partitions import PartitionHealth
-from actorkit.queries.cluster import NodeActivity, Point, cluster_tasks, percentile
+from actorkit.queries.cluster import NodeActivity, Point, cluster_tasks, lost_nodes, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.queries.values import time_of
 from actorkit.schedules import ScheduleStatus
@@ -45,6 +46,8 @@ class Finding(NamedTuple):
     title: str
     detail: str
     link: str
+    lost: str = ""
+    """The incarnation of a lost node, which a person can dismiss."""
 
 
 async def overview(page: Page) -> web.Response:
@@ -54,8 +57,10 @@ async def overview(page: Page) -> web.Response:
     nodes = [node for node in activity.nodes.values() if node.is_member]
     rejected = len(await source.store.read_refused(after=0, limit=_REJECTED_COUNTED_MAX))
     databases = await source.projections.get()
+    losses = await lost_nodes(source.store)
     findings = [
         *_of_partitions(page.survey.partitions),
+        *_of_losses(losses),
         *_of_nodes(nodes, points),
         *_of_blocked_entities(nodes),
         *_of_tasks(await cluster_tasks(source.store, await source.host.members())),
@@ -81,6 +86,7 @@ async def overview(page: Page) -> web.Response:
     return page.render(
         "overview.html",
         nodes=nodes,
+        losses=losses,
         newest=last_minute[-1] if last_minute else None,
         latency={name: percentile(last_minute, fraction) for name, fraction in _PERCENTILES.items()},
         backlog=backlog,
@@ -140,6 +146,13 @@ def _of_partitions(partitions: Sequence[PartitionHealth]) -> Iterator[Finding]:
         if each.problem:
             title = f"Partition {each.number} {'has' if each.status == 'no standby' else 'is'} {each.status}"
             yield Finding("error", title, each.problem, url("/cluster"))
+
+
+def _of_losses(losses: Sequence[Loss]) -> Iterator[Finding]:
+    for loss in losses:
+        title = f"Node {loss.node.name} was lost at {time_of(loss.time_us):%Y-%m-%d %H:%M:%S} UTC"
+        detail = "It crashed, froze or lost the network. If a node of another name has replaced it, dismiss this."
+        yield Finding("error", title, detail, url("/cluster"), lost=loss.node.incarnation)
 
 
 def _of_nodes(nodes: Sequence[NodeActivity], points: Sequence[Point]) -> Iterator[Finding]:
@@ -270,6 +283,8 @@ def _of_projections(databases: Sequence[Database]) -> Iterator[Finding]:
                 yield Finding(
                     "error" if each.status == "stopped" else "warning", f"{name} is {each.status}", detail, link
                 )
+            elif each.problem:
+                yield Finding("warning", f"{name} has changed handlers", each.problem, link)
             if each.row.dead_letters:
                 title = f"{name} has {counted(each.row.dead_letters, 'dead letter')}"
                 yield Finding("warning", title, "Later events of the same entities wait.", url("/dead-letters"))

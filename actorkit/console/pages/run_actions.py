@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,7 +19,7 @@ from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
-from actorkit.queries.run_signals import AwaitedSignal, awaited_signals, encode_signal
+from actorkit.queries.run_signals import AwaitedSignal, awaited_signals, digest_of_json, encode_signal
 from actorkit.queries.run_timeline import read_run
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
 from actorkit.workflow.storage.entity import RunEntity
@@ -93,7 +94,7 @@ async def preview(page: Page) -> web.Response:
                 dict.fromkeys(filter(None, [state.step, *(key for key in unfinished if key not in done), *steps]))
             )
     else:
-        wanted, back = filter_of(page), url("/runs", **query_of(page))
+        wanted, back = await filter_of(page), url("/runs", **query_of(page))
         phases = tuple(phase for phase in kind.phases if phase in (wanted.phases or kind.by_default or kind.phases))
         wanted = msgspec.structs.replace(wanted, phases=phases)
         found = await newest_runs(store, wanted, limit=_RUNS_MAX + 1) if phases else []
@@ -135,7 +136,7 @@ async def perform(page: Page) -> web.StreamResponse:
         outcomes = [each async for each in acting]
     if len(outcomes) == 1 and not outcomes[0].error and not outcomes[0].notes:
         return redirect(url("/run", id=outcomes[0].run, done=action))
-    if len(outcomes) == 1 and not outcomes[0].error and action == "fork":
+    if len(outcomes) == 1 and outcomes[0].effect == "done" and action == "fork":
         return redirect(url("/run", id=outcomes[0].notes[0].removeprefix(run_actions.FORKED_AS), done=action))
     return _results(page, kind, outcomes)
 
@@ -168,7 +169,11 @@ async def _with_progress(
 
 def _results(page: Page, kind: Kind, outcomes: list[run_actions.Outcome]) -> web.Response:
     outcomes.sort(key=lambda outcome: (not outcome.error, not outcome.notes))
-    return page.render("run_outcomes.html", kind=kind, outcomes=outcomes, most=_OUTCOMES_MAX)
+    effects = Counter[run_actions.Effect](outcome.effect for outcome in outcomes)
+    others = run_actions.summary_of(effects)
+    return page.render(
+        "run_outcomes.html", kind=kind, outcomes=outcomes, effects=effects, others=others, most=_OUTCOMES_MAX
+    )
 
 
 def _kind(page: Page) -> tuple[str, Kind]:
@@ -199,13 +204,15 @@ def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run
             digest = bytes.fromhex(about)
         except ValueError:
             raise ConfigurationError("A signal's name is the name of its class, without spaces.") from None
+        if page.text("about").strip():
+            digest = digest_of_json(page.text("about"))
         # Two workflows may each have their own class of this name.
         values = {
             type: encode_signal(name, page.text("value"), workflow=page.source.host.workflow(type))
             for type in {pid.type for pid in pids}
         }
 
-        def send(run: run_actions.Target) -> Awaitable[Sequence[str]]:
+        def send(run: run_actions.Target) -> Awaitable[run_actions.Report]:
             return run_actions.signal(run, name=name, value=values[run.pid.type], about=digest)
 
         return send, {"signal": name}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -15,6 +16,7 @@ from actorkit.console.page import Page, PageError, Route, json_response, redirec
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError, EventError, JournalError
 from actorkit.journal.protocols import Store
+from actorkit.queries.entities import workflow_names
 from actorkit.queries.messages import pending_calls
 from actorkit.queries.run_activity import live_activity, placed_steps, running_entries, stored_activity
 from actorkit.queries.run_timeline import TimelineEntry, find_transaction, read_run
@@ -28,6 +30,7 @@ from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState
 from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, newest_runs
 
 _ROWS: Final = 50
+_COUNTED_MAX: Final = 1_000
 _ENTRIES: Final = 200
 _RELATED_MAX: Final = 10
 _ATTRIBUTES_MAX: Final = 16
@@ -53,19 +56,26 @@ def by_attributes(terms: Sequence[str]) -> RunFilter:
     return RunFilter(attribute_value=given.pop("", None), attributes=given)
 
 
-def filter_of(page: Page) -> RunFilter:
+async def filter_of(page: Page) -> RunFilter:
+    """Also takes runs and steps as the console prints them: ``order/o-1`` and ``quote#1``."""
     phases = tuple(page.texts("phase"))
     if unknown := set(phases).difference(PHASES):
         raise PageError(400, "Invalid parameter", f"{min(unknown)!r:.40} is not a phase. Use {', '.join(PHASES)}.")
+    workflow, id = page.text("workflow"), page.text("q").strip()
+    prefix, slash, rest = id.partition("/")
+    if slash and workflow in ("", prefix) and prefix in await workflow_names(page.source.store):
+        workflow = prefix
+        id = rest
     return msgspec.structs.replace(
         by_attributes(page.texts("attribute")),
-        parent=page.text("parent") or None,
-        fork_of=page.text("fork_of") or None,
-        workflow=page.text("workflow") or None,
+        parent=page.text("parent").strip() or None,
+        fork_of=page.text("fork_of").strip() or None,
+        schedule=page.text("schedule") or None,
+        workflow=workflow or None,
         is_failing=bool(page.text("failing")),
         phases=phases,
-        step=page.text("step") or None,
-        id_contains=page.text("q"),
+        step=re.sub(r"#\d+$", "", page.text("step").strip()) or None,
+        id_contains=id,
         started_since=page.time("since"),
         started_before=page.time("until"),
     )
@@ -73,13 +83,13 @@ def filter_of(page: Page) -> RunFilter:
 
 def query_of(page: Page) -> dict[str, Any]:
     """The filter's parameters, for links that keep it."""
-    keys = "workflow", "step", "q", "since", "until", "parent", "fork_of", "failing"
+    keys = "workflow", "step", "q", "since", "until", "parent", "fork_of", "schedule", "failing"
     single = {key: page.text(key) for key in keys}
     return {"phase": page.texts("phase"), "attribute": page.texts("attribute"), **single}
 
 
 async def runs(page: Page) -> web.Response:
-    wanted, query, before_us = filter_of(page), query_of(page), page.number("before_us")
+    wanted, query, before_us = await filter_of(page), query_of(page), page.number("before_us")
     before = None if before_us is None else (before_us, page.text("before"))
     rows = await newest_runs(page.source.store, wanted, limit=_ROWS + 1, before=before)
     following = ""
@@ -88,6 +98,9 @@ async def runs(page: Page) -> web.Response:
         following = url(
             "/runs", **query, before_us=microseconds_of(last.started_at), before=f"{last.workflow}/{last.id}"
         )
+    matches = len(rows)
+    if wanted.is_set and (following or before):
+        matches = len(await newest_runs(page.source.store, wanted, limit=_COUNTED_MAX + 1))
     counts = await page.source.run_counts.get()
     by_workflow: dict[str, Counter[str]] = {}
     for count in counts:
@@ -107,6 +120,8 @@ async def runs(page: Page) -> web.Response:
         steps=sorted(steps, key=lambda count: -count.runs),
         rows=rows[:_ROWS],
         following=following,
+        matches=matches,
+        counted_most=_COUNTED_MAX,
     )
 
 

@@ -25,12 +25,16 @@ async def act(page: Page) -> web.Response:
     id, action = unquote(page.text("schedule")), page.text("action")
     if action not in ("pause", "resume", "trigger"):
         raise PageError(400, "Invalid parameter", "action must be pause, resume or trigger.")
-    if await read_schedule(page.source.store, id) is None:
+    status = await read_schedule(page.source.store, id)
+    if status is None:
         raise PageError(404, f"There is no schedule {id}", "It was removed. Reload the list.")
     async with page.source.host.client() as client:
         page.log_action(f"schedule.{action}", [id])
         schedule = client.get(Schedule, id)
-        await {"pause": schedule.pause, "resume": schedule.resume, "trigger": schedule.trigger}[action]()
+        trigger = schedule.trigger.options(idempotency_key=page.idempotency_key())
+        await {"pause": schedule.pause, "resume": schedule.resume, "trigger": trigger}[action]()
+    if (action, status.paused) in (("pause", True), ("resume", False)):
+        action = "unchanged"
     return redirect(url("/schedules", after=unquote(page.text("after")), done=action))
 
 

@@ -13,6 +13,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.operations.partitions import is_missing
 from actorkit.queries.entities import find_entities, stream_types, version_at, workflow_names
 from actorkit.queries.lineage import read_lineage, why_not_found
+from actorkit.transactions.history import recent_event_of
+from actorkit.transactions.records import is_transaction_id
 from actorkit.workflow.storage.listing import RunFilter, newest_runs
 
 _SHOWN_MAX: Final = 10
@@ -39,18 +41,23 @@ async def search(page: Page) -> web.Response:
                 break
         except ConfigurationError as error:  # a PostgreSQL journal may lack the index of lineage
             notes = list(dict.fromkeys([*notes, f"Requests were not searched. {error}"]))
-    if trace and not attributed:
-        return redirect(trace)
+    if not trace and is_transaction_id(text):
+        if event := await recent_event_of(store, text):
+            trace = url("/trace", of=event)
+        else:
+            notes.append("Only the newest records were searched for this transaction. Open one of its entities.")
     # The counts may be older than the first entity of a type.
     known = await stream_types(store) | {each.type for each in await page.source.entity_counts.get()}
     types = sorted(type for type in known - await workflow_names(store) if not type.startswith("actorkit."))
     type, slash, id = text.partition("/")
-    if slash and type in types and not attributed:
+    if slash and type in types and not attributed and not trace:
         return redirect(url("/entities", type=type, q=id))
     entities = {type: await find_entities(store, type, containing=text, limit=_SHOWN_MAX) for type in types}
     runs = await newest_runs(store, RunFilter(id_contains=text), limit=_SHOWN_MAX)
     found = {type: rows for type, rows in entities.items() if rows}
     if not found and not runs and not attributed:
+        if trace:
+            return redirect(trace)
         notes += await why_not_found(store)
     return page.render(
         "search.html",

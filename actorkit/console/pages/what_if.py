@@ -43,7 +43,7 @@ async def show(page: Page) -> web.Response:
         at = edits[-1].version if edits else newest
     first = max(min(at - _EVENTS // 2, newest - _EVENTS), 0)
     events = await timeline_events(await store.read_stream(name, after=first, limit=_EVENTS), entity_type)
-    draft = _draft(page, at, entity_type, events)
+    draft = _draft(page, at, entity_type, events, edits)
     if page.request.method == "POST" and draft is not None:
         try:
             others = edits if draft.op == "insert" else _without_replaced(edits, draft.version)
@@ -94,13 +94,18 @@ def _edits(page: Page) -> list[Edit]:
         raise PageError(400, "Invalid parameter", f"edits cannot be read: {error}.") from None
 
 
-def _draft(page: Page, at: int, entity_type: EntityType, events: Sequence[TimelineEvent]) -> Edit | None:
-    """The edit in the form: as it was sent, or else filled with the stored event, unless that is very large."""
+def _draft(
+    page: Page, at: int, entity_type: EntityType, events: Sequence[TimelineEvent], edits: Sequence[Edit]
+) -> Edit | None:
+    """The edit in the form: as it was sent, or else the earlier change, or else the stored event unless it is huge."""
     if page.text("op") not in ("change", "insert"):
         return None
     op: Literal["change", "insert"] = "change" if page.text("op") == "change" else "insert"
     if page.request.method == "POST":
         return Edit(op, at, page.text("event"), page.text("fields"))
+    for edit in edits:
+        if op == edit.op == "change" and edit.version == at:
+            return edit
     stored = next((each for each in events if each.version == at and each.event in entity_type.codec.by_name), None)
     if stored is not None and len(printable_json(stored.fields)) <= _FIELDS_MAX_CHARS:
         return Edit(op, at, stored.event, _indented(stored.fields))

@@ -124,8 +124,28 @@ function travel(slider) {
   });
 }
 
+// A browser restores checkboxes by position, and the list may have changed since. So the rows have autocomplete="off",
+// and the history entry keeps the ticks by value. After Back, a row that the reader has not seen is not ticked.
+const rowBoxes = (within) => [...within.querySelectorAll(".select input")];
+const rowOf = (box) => `${box.form.id} ${box.form.elements.database?.value} ${box.value}`;
+
+function keepTicks() {
+  const ticks = rowBoxes(document).filter((box) => box.checked).map(rowOf);
+  history.replaceState({ ticks }, "");
+  if (byId("selected")) byId("selected").textContent = `${ticks.length.toLocaleString("en")} run${ticks.length === 1 ? "" : "s"}`;
+}
+
+function restoreTicks() {
+  const ticks = history.state?.ticks && new Set(history.state.ticks);
+  if (ticks) for (const box of rowBoxes(document)) box.checked = ticks.has(rowOf(box));
+  keepTicks();
+}
+
+// A refresh would give the form a new idempotency key, so a second click would act again.
+document.addEventListener("submit", () => byId("live")?.setAttribute("aria-pressed", "false"));
+
 document.addEventListener("DOMContentLoaded", () => {
-  for (const button of document.querySelectorAll("#theme, [data-back], [data-select-all]")) button.hidden = false;
+  for (const button of document.querySelectorAll("#theme, [data-back], [data-select]")) button.hidden = false;
   if (byId("live")) refreshLive(byId("live"));
   if (byId("version")) travel(byId("version"));
   // The notice of an action is not part of the address that people share.
@@ -134,6 +154,7 @@ document.addEventListener("DOMContentLoaded", () => {
     address.searchParams.delete("done");
     history.replaceState(null, "", address);
   }
+  if (rowBoxes(document).length) restoreTicks();
 });
 
 document.addEventListener("click", (event) => {
@@ -147,11 +168,15 @@ document.addEventListener("click", (event) => {
     storedTheme(root.dataset.theme);
   }
   if ("back" in button.dataset) history.back();
-  if ("selectAll" in button.dataset) for (const box of button.form.querySelectorAll("[type=checkbox]")) box.checked = true;
+  if (button.dataset.select) {
+    for (const box of rowBoxes(button.form)) box.checked = button.dataset.select === "all";
+    keepTicks();
+  }
   if (button.dataset.confirm && !confirm(button.dataset.confirm)) event.preventDefault();
 });
 
 document.addEventListener("change", ({ target }) => {
+  if (target.matches(".select input")) keepTicks();
   if (target.dataset.fills) byId(target.dataset.fills).value = target.selectedOptions[0].dataset.example;
 });
 

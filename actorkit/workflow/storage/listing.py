@@ -82,6 +82,8 @@ class RunFilter(msgspec.Struct, frozen=True, kw_only=True):
     phases: tuple[str, ...] = ()
     step: str | None = None
     id_contains: str = ""
+    schedule: str | None = None
+    """The id of the schedule whose ticks have named the runs."""
     started_since: datetime | None = None
     started_before: datetime | None = None
     attributes: dict[str, str] = {}
@@ -182,7 +184,21 @@ async def _newest(store: Store, wanted: RunFilter, limit: int, before: RunKey | 
     search = RunSearch(
         wanted.workflow, wanted.phases, wanted.step, wanted.id_contains, since_us, min(end, before or end)
     )
-    return await search_runs(store, search, wanted.conditions, limit=limit)
+    if wanted.schedule is None:
+        return await search_runs(store, search, wanted.conditions, limit=limit)
+    # The store finds a part of an id, so the runs of the schedule "17" are among those that it finds for "7".
+    search = search._replace(id_contains=f"{wanted.schedule}@")
+    found: list[AttributedRun] = []
+    while len(found) < limit:
+        page = await search_runs(store, search, wanted.conditions, limit=_PAGE_MAX)
+        for run in page:
+            id = run.entry.stream.partition("/")[2]
+            if id.rpartition("@")[0] == wanted.schedule and wanted.id_contains in id:
+                found.append(run)
+        if len(page) < _PAGE_MAX:
+            break
+        search = search._replace(before=(page[-1].entry.begun_us, page[-1].entry.stream))
+    return found[:limit]
 
 
 def _microseconds(time: datetime) -> int:

@@ -20,6 +20,11 @@ def shows_pause(status: RunStatus) -> bool:
     return status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
 
 
+def has_own_pause(status: RunStatus) -> bool:
+    """Return whether the run itself was paused, and not only its whole workflow."""
+    return f"; {paused_text('the run', '')}" in f"; {status.why}"
+
+
 def _unmatched_text(state: RunState) -> str:
     """Name the pending signals that no wait takes. Requests and permits have no names of classes."""
     names = {each.name: None for each in state.signals if each.name.isidentifier() and not state.awaits(each)}

@@ -76,7 +76,7 @@ async def test_repeating_makes_no_second_fork(actor_system):
     await run()
     forks = await asyncio.gather(*(run.fork(idempotency_key=key) for key in ("k", "k", None, None)))
     target = run_actions.Target(system.runner, PersistenceId("forks-order", "é" * 120), "k")
-    (note,) = await run_actions.fork(target, id=None, step=None, force=False)
+    (note,) = (await run_actions.fork(target, id=None, step=None, force=False)).notes
     ids = [(await each.result())[1] for each in forks]
     assert (len(set(ids)), len(effects), ids[0] in note) == (3, 4, True)
     await fails(run.fork("é" * 120), "already exists")
