@@ -26,13 +26,16 @@ _COUNT_DELETED: Final = f"""
     WHERE name IN (SELECT origin.stream FROM origin) AND position('/' IN name) > 0 AND {IS_DELETED} GROUP BY 1"""  # noqa: S608
 _FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
-        SELECT id, name FROM stream WHERE name > $1 AND name < $2
-            AND position($4::bytea IN substring(name FROM $3::integer)) > 0 AND NOT {IS_DELETED}
+        SELECT id, name FROM (
+            SELECT name FROM stream WHERE name > $1 AND name < $2
+                AND position($4::bytea IN substring(name FROM $3::integer)) > 0 ORDER BY name OFFSET 0) AS named
+        CROSS JOIN LATERAL (SELECT id FROM stream WHERE name = named.name AND NOT {IS_DELETED} LIMIT 1) AS live
         ORDER BY name LIMIT $5) AS found
     LEFT JOIN LATERAL (
         SELECT sequence, type, time_us FROM record WHERE record.stream = found.id AND sequence > 0
         ORDER BY sequence DESC LIMIT 1) AS newest ON true
     ORDER BY name"""  # noqa: S608
+"""Compares the names in their index alone. Selecting ``id`` there would read a page of the table for each stream."""
 
 _REMINDERS: Final = """SELECT lane, stream, name, at_us, tries, call FROM due WHERE NOT lane AND stream = $1
     ORDER BY name LIMIT $2"""

@@ -56,6 +56,8 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _PAUSE_LIST: Final = str(PAUSE_LIST)
 _PAGE: Final = 1_000
+_RECOVERIES_MAX: Final = 256
+"""The most listed runs of a partition that are replayed at once. Thousands would overload the node, and be rejected."""
 _ENDED_IN_MEMORY_MAX: Final = 1_000
 """Ended runs are rarely called again. Without this limit they would push the application's entities out of memory."""
 _POLL_S: Final = 1.0
@@ -421,6 +423,7 @@ class RunHost:
         """Read the active runs of newly acquired shards from the journal, and execute them as room allows."""
         # A task that has crashed may have left shards half read.
         self._look_everywhere()
+        recoveries = asyncio.Semaphore(_RECOVERIES_MAX)
         while True:
             await unread.has_any.wait()
             unread.has_any.clear()
@@ -435,9 +438,15 @@ class RunHost:
                     await asyncio.sleep(AGAIN_S)
                     continue
                 for stream in streams:
+                    await recoveries.acquire()
                     await self._wait_for_room()
                     if stream not in self._stalled.unloaded:
                         self._execute(stream)
+                    coordinator = self._coordinators.get(stream)
+                    if coordinator is None or coordinator.recovery is None:
+                        recoveries.release()
+                    else:
+                        coordinator.recovery.add_done_callback(lambda _: recoveries.release())
                 if len(streams) < _PAGE:
                     break
                 after = streams[-1]
