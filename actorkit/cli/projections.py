@@ -34,7 +34,11 @@ _database_option = click.option(
     help="The URL of the database that holds the projection tables, such as sqlite:///reports.db.",
 )
 _name = click.argument("name")
-_version = click.option("--version", type=int, help="The version in `projection list`; the newest by default.")
+_version = click.option(
+    "--version",
+    type=int,
+    help="The version in `projection list`. Defaults to the newest, except rolled-back edits.",
+)
 
 
 def _database(command: Callable[..., None]) -> Callable[..., None]:
@@ -190,13 +194,15 @@ async def _version_of(engine: Any, kept: Any, name: str, version: int | None) ->
     import sqlalchemy as sa
 
     async with engine.connect() as db:
-        found: list[int] = list(await db.scalars(sa.select(kept.STATE.c.version).where(kept.STATE.c.name == name)))
+        rows = (await db.execute(sa.select(kept.STATE).where(kept.STATE.c.name == name))).all()
+    found: list[int] = [row.version for row in rows]
     if not found or version not in (None, *found):
         what = f"version {version} of" if found else "projection"
         raise click.ClickException(
             f"There is no {what} {name}. Run `actorkit projection list` to list the projections."
         )
-    return version or max(found)
+    deployed: list[int] = [row.version for row in rows if kept.ROLLED_BACK not in row.events]
+    return version or max(deployed or found)
 
 
 def _set_paused(database: str, name: str, version: int | None, *, paused: bool) -> None:

@@ -231,6 +231,18 @@ async def test_an_edit_in_the_deploy_of_another_python_is_noticed(shop, system, 
     assert await run(system, url, shop().Sales, SHOWN) == [(1,)]
 
 
+async def test_commands_mean_the_version_that_a_rollback_has_returned_to(shop, system, url):
+    async def rebuilt():
+        return (await cli(url, "rebuild", "sales")).output.partition(" is ")[0]
+
+    for release in (shop(), shop(RATE_100), shop()):
+        await run(system, url, release.Sales)
+    assert await rebuilt() == "sales 1"
+    await run(system, url, shop().Sales)
+    await run(system, url, shop(RATE_100).Sales)
+    assert await rebuilt() == "sales 2"
+
+
 @on_sqlite
 async def test_no_edit_continues_the_accepted_rows_of_a_replaced_version(shop, system, url):
     await run(system, url, shop().Sales)

@@ -24,9 +24,11 @@ from actorkit.projection.database.kept import (
     CURSOR,
     DECLARED,
     LISTS_SKIPPED,
+    ROLLED_BACK,
     STATE,
     TAKEN_OVER,
     Followed,
+    declared_version,
     exclusive,
     parent_key,
     with_database_id,
@@ -98,13 +100,28 @@ async def prepare(store: Store, progress: Progress, output: Output, code: Handle
         why = f"its method for {base} does not get the subclass {subclass}. List it in an @on too"
         _log.warning("projection.skips_subclass", projection=output.name, why=why)
     await _create_missing(store, progress, output, code)
-    if isinstance(output, Rows) and not output.deletes_rows:
-        await _prepare_kept_rows(store, progress, output)
+    if isinstance(output, Rows):
+        await _note_rollback(progress, output)
+        if not output.deletes_rows:
+            await _prepare_kept_rows(store, progress, output)
     tables = output.tables.values()
     async with progress.engine.connect() as db:
         names = await db.run_sync(postgres_names.renamed, tables, output.name, output.version)
     if names:
         postgres_names.translate(progress.engine.sync_engine, tables, output.name, names)
+
+
+async def _note_rollback(progress: Progress, output: Rows) -> None:
+    """Marks the versions of later edits as rolled back, and clears that mark of this version."""
+    versions = sa.select(STATE).where(STATE.c.name == output.name, STATE.c.version >= output.version)
+    async with progress.engine.connect() as db:
+        rows = (await db.execute(versions)).all()
+    for row in rows:
+        is_later = row.version > output.version
+        if declared_version(row) == output.declared_version and is_later != (ROLLED_BACK in row.events):
+            stored = Progress(progress.engine, row.name, row.version, progress.write_lock)
+            async with stored.writing() as db:
+                await stored.set_marks(db, {ROLLED_BACK}, present=is_later)
 
 
 async def _prepare_kept_rows(store: Store, progress: Progress, output: Rows) -> None:
