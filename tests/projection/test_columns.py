@@ -3,7 +3,7 @@
 import asyncio
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from enum import Enum, Flag, IntEnum, StrEnum
+from enum import Enum, Flag, IntEnum, IntFlag, StrEnum
 from typing import Annotated, Literal, NewType
 from uuid import UUID
 
@@ -108,6 +108,22 @@ def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
             await engine.dispose()
 
     asyncio.run(check())
+
+
+@pytest.mark.parametrize("type_", [int, float])
+async def test_a_flag_in_a_number_column_is_stored_as_its_number(url, type_):
+    mode = IntFlag("Mode", ["READ", "WRITE"])
+    engine = engine_of(url)
+    declared = table(mode=(type_ | None, None))
+    columns = Columns(declared, engine.dialect.name)
+    async with engine.begin() as db:
+        await db.run_sync(columns.sql.create)
+        for number in range(4):
+            row = columns.to_sql(declared(id=str(number), mode=mode(number)))
+            await RowStore(columns, db.dialect).upsert(db, [row])
+        stored = (await db.scalars(sa.select(columns.sql.c.mode).order_by(columns.key))).all()
+    await engine.dispose()
+    assert stored == [0, 1, 2, 3]
 
 
 async def test_rows_are_found_and_deleted_by_any_id(url):

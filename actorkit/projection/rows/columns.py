@@ -164,7 +164,11 @@ class Columns:
         """Raises ``TypeError`` or ``ValueError`` for a value that a database would refuse, with all other rows."""
         values = msgspec.structs.asdict(row)
         for name, (type_, is_optional) in self._plain.items():
-            _check(name, values[name], type_, is_optional)
+            value = values[name]
+            _check(name, value, type_, is_optional)
+            if type(value) is not type_ and value is not None and type_ in (int, float):
+                # In an array, asyncpg takes a number that has a length, such as an IntFlag, for a further dimension.
+                values[name] = type_(value)
         for name in self._decimals:
             _check_digits(name, values[name])
         for name, allowed in self._literals.items():
