@@ -137,7 +137,7 @@ class Projections:
     def of(system: ProjectionHost) -> Projections:
         """Returns the open `Projections` of a system, such as those of `actorkit node --projections`.
 
-        Call it in a route or a task, because the node opens them after it has built the application.
+        Call it in a route, because the node opens them after it has built the application and started the system.
 
         Args:
             system: The `ActorSystem`. If several `Projections` are open on it, the result is the first of them.
