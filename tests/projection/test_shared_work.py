@@ -9,6 +9,7 @@ from sqlalchemy import event
 
 from actorkit import ActorSystem, writes
 from actorkit.projection import Projections, ProjectionSettings
+from actorkit.projection.database import admin, kept
 from actorkit.projection.running import feed, projector
 from tests.projection.boxes import SWITCH, Box, Sum, ask, is_soon
 from tests.projection.kit import cli, table
@@ -140,6 +141,58 @@ async def test_the_others_go_on_while_a_table_is_paused_and_rebuilt(system, url)
         await put(system, tables, [first])
         await put(system, tables, [first, second])
         assert await ask(tables, "SELECT * FROM items0 UNION ALL SELECT * FROM items1") == [("a", 8)] * 2
+
+
+@on_postgres
+@pytest.mark.usefixtures("quick_checks")
+@pytest.mark.parametrize("change", [admin.rebuild, admin.accept])
+async def test_a_slow_change_to_one_table_holds_up_no_other(system, url, change):
+    first, _, last = declared = tables_of(3)
+    async with Projections(system, url, declared) as tables:
+        await put(system, tables, declared)
+        async with kept.exclusive(tables.engine) as db:
+            await db.run_sync(change, "items1", 1)
+            for _ in range(3):
+                await put(system, tables, [first, last])
+            assert await ask(tables, "SELECT n FROM items1") == [(1,)]
+        await put(system, tables, declared)
+        for each in declared:
+            assert await ask(tables, f"SELECT n FROM {each.table_name}") == [(5,)]
+
+
+@on_postgres
+@pytest.mark.parametrize(("version", "free"), [(1, []), (2, [(1,)])])
+async def test_only_a_change_to_the_shown_version_holds_up_the_other_versions(system, url, version, free):
+    old = table()
+    async with Projections(system, url, [old]) as tables:
+        await put(system, tables, [old])
+        await tables.caught_up(old)
+    async with Projections(system, url, [table("other")]) as tables:
+        async with tables.engine.begin() as db:
+            await db.exec_driver_sql(
+                "INSERT INTO actorkit_projection (name, version, tables, events, journal, state, shown) "
+                "VALUES ('items', 2, '[]', '[]', '', 'filling', false)"
+            )
+            await db.exec_driver_sql("INSERT INTO actorkit_cursor VALUES ('items', 2, 0, 0)")
+        async with kept.exclusive(tables.engine) as db:
+            await db.run_sync(admin.locked, "items", version)
+            unlocked = "SELECT version FROM actorkit_cursor WHERE name = 'items' AND shard = 0 FOR UPDATE SKIP LOCKED"
+            assert await ask(tables, unlocked) == free
+
+
+@on_postgres
+async def test_no_cursor_is_created_while_its_projection_is_locked(system, url):
+    declared = tables_of(1)
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()"
+    async with Projections(system, url, declared) as tables:
+        await put(system, tables, declared)
+        async with tables.engine.begin() as db:
+            await db.run_sync(admin.locked, "items0", 1)
+            loading = asyncio.create_task(tables._progress["items0"].load([4]))
+            await is_soon(tables, waiting, [(1,)])
+            assert await ask(tables, "SELECT count(*) FROM actorkit_cursor") == [(4,)]
+        await loading
+        assert await ask(tables, "SELECT count(*) FROM actorkit_cursor") == [(5,)]
 
 
 @pytest.mark.thorough

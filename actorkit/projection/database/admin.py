@@ -24,6 +24,7 @@ from actorkit.projection.database.kept import (
     TAKEN_OVER,
     WAITING,
     declared_version,
+    lock_new_cursors,
     parent_key,
     upsert,
 )
@@ -41,6 +42,7 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
     """Empties a version's tables and resets its cursors, which also clears a stop. Needs ``kept.exclusive``."""
     state = locked(db, name, version)
     tables = _tables(db, state)
+    existing: list[str] = []
     for table, other in tables.items():
         if other:
             raise ConfigurationError(
@@ -57,9 +59,12 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
                         f"the foreign key {key} first."
                     )
         _save_rows(db, state, table)
+        existing.append(table)
+    # Before the slow part, because release 0.9.0 may create a cursor meanwhile. It must stay, as its rows do.
+    db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
+    for table in existing:
         db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
     _delete_notes(db, name, version)
-    db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
     db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
     journal = ""
@@ -129,6 +134,7 @@ def accept(db: sa.Connection, name: str, version: int) -> None:
     values: dict[str, Any] = {"events": _without_history(state)}
     skipped = state.events
     if shown is not None and shown.version < version and declared_version(shown) == declared_version(state):
+        shown = locked(db, name, shown.version)
         _copy_version(db, shown, version)
         values = {"journal": shown.journal, "problem": shown.problem}
         values["events"] = [each for each in state.events if not each.startswith(SKIPPED)]
@@ -208,10 +214,18 @@ def drop_superseded(db: sa.Connection, name: str, replaced: int) -> None:
 
 
 def locked(db: sa.Connection, name: str, version: int) -> sa.Row[Any]:
-    """Waits for the running batches, holds off new ones, and returns the version's state row."""
-    if db.dialect.name == "postgresql":
-        db.exec_driver_sql(f"LOCK TABLE {CURSOR.name} IN EXCLUSIVE MODE")
-    return db.execute(sa.select(STATE).where(STATE.c.name == name, STATE.c.version == version)).one()
+    """Waits for a version's running batches, holds off new ones, and returns its state row. Needs ``kept.exclusive``.
+
+    A batch locks its cursors by shard, and then its state row. The same order here prevents a deadlock.
+    """
+    state = sa.select(STATE).filter_by(name=name, version=version)
+    cursors = sa.select(CURSOR.c.shard).filter_by(name=name).order_by(CURSOR.c.shard).with_for_update()
+    lock_new_cursors(db, name)
+    db.execute(cursors.where(CURSOR.c.version == version))
+    if db.execute(state).one().shown:
+        # The other versions may be copying kept rows from this one.
+        db.execute(cursors)
+    return db.execute(state.with_for_update()).one()
 
 
 def rows_of(table: sa.Table, state: sa.Row[Any]) -> tuple[sa.ColumnElement[bool], ...]:

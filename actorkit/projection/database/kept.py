@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import zlib
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -110,6 +111,7 @@ HAS_NOT_FAILED: Final = LETTER.c.error.startswith("_Behind(", autoescape=True).l
 """True for a letter that only marks where its entity goes on, after a hand-over or behind a resolved letter."""
 
 _SCHEMA_LOCK: Final = int.from_bytes(b"aktables")
+_CURSORS_LOCK: Final = int.from_bytes(b"akcu") << 32
 _PASSING: Final = ("08", "40", "53", "57", "58", "XX", "25006", "55006", "55P03")
 """PostgreSQL's error classes for connections, deadlocks, resources, operators and the system; and its codes for a
 read-only server and for locks."""
@@ -188,6 +190,13 @@ async def exclusive(engine: AsyncEngine) -> AsyncGenerator[AsyncConnection]:
             # DDL that waits for a long query blocks all later queries, so it gives up and is retried.
             await db.exec_driver_sql("SET LOCAL lock_timeout = '5s'")
         yield db
+
+
+def lock_new_cursors(db: sa.Connection, name: str) -> None:
+    """Keeps other processes from creating cursors of a projection until the transaction ends."""
+    if db.dialect.name == "postgresql":
+        key = _CURSORS_LOCK + zlib.crc32(name.encode())
+        db.execute(sa.select(sa.func.pg_advisory_xact_lock(sa.literal(key, sa.BigInteger))))
 
 
 def is_passing(error: Exception) -> bool:

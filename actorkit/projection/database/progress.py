@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-from actorkit.projection.database.kept import CURSOR, LETTER, STATE, WAITING, Followed, upsert
+from actorkit.projection.database.kept import CURSOR, LETTER, STATE, WAITING, Followed, lock_new_cursors, upsert
 from actorkit.projection.logs.cursors import BrokenLog, Cursor
 from actorkit.projection.logs.reading import Page
 
@@ -124,6 +124,7 @@ class Progress:
             if self.before_adding is not None:
                 await self.before_adding(new)
             async with self.writing() as db:
+                await db.run_sync(lock_new_cursors, self.name)
                 await self.add(db, new)
         return cursors | dict.fromkeys(new, Cursor(0))
 
