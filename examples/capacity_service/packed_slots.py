@@ -27,7 +27,8 @@ def key_of(slot: str) -> bytes:
 
 def pack_capacities(capacities: dict[str, int]) -> bytes:
     """Return the keys and the capacities, which no sale changes."""
-    return b"".join([key_of(slot) for slot in capacities]) + pack_numbers(tuple(capacities.values()))
+    keys = [key_of(slot) for slot in capacities]
+    return b"".join(keys + [capacity.to_bytes(4, "little") for capacity in capacities.values()])
 
 
 def pack_numbers(numbers: Collection[int]) -> bytes:

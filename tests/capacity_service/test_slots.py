@@ -2,11 +2,9 @@
 
 import json
 
-import duckdb
 import pytest
 
 from actorkit.projection import Projections
-from examples.capacity_service.analytics import TABLES, export
 from tests.support.waiting import until
 
 WEEK = ["mon", "tue", "wed", "thu"]
@@ -267,6 +265,11 @@ async def test_a_pool_works_at_all_its_limits(service):
 
 @pytest.mark.slow
 async def test_the_analytics_have_the_sums_of_each_version_and_each_slot(service, tmp_path):
+    # `make test` runs without DuckDB.
+    import duckdb
+
+    from examples.capacity_service.analytics import TABLES, export
+
     await hotel(service, rooms=5)
     await stay(service, "ann", "mon", "tue", quantity=3)
     await stay(service, "bob", "tue", "wed", hold_s=600)

@@ -301,11 +301,11 @@ def test_the_message_shows_expected_and_emitted_events_and_where_they_differ() -
     with pytest.raises(AssertionError) as broken:
         POOL.when(lambda pool: pool.reserve(3, "a")).emits(Reserved("a", 3))
     assert failing(broken).startswith(
-        "pool/id (after 1 event), reserve(3, 'a'):\n"
+        "pool/id (after 1 event), reserve(3, 'a', ()):\n"
         "    expected:\n"
-        "        1. Reserved(part='a', quantity=3, forget_before_us=0, confirmed=UNSET)\n"
+        "        1. Reserved(part='a', quantity=3, forget_before_us=0, confirmed=UNSET, slots=UNSET)\n"
         "    emitted:\n"
-        "        1. Reserved(part='a', quantity=3, forget_before_us=1767139200000000, confirmed=UNSET)\n"
+        "        1. Reserved(part='a', quantity=3, forget_before_us=1767139200000000, confirmed=UNSET, slots=UNSET)\n"
         "    event 1 differs in:\n"
         "        forget_before_us\n"
         "            expected  0\n"
