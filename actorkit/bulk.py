@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
-from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Rejected
+from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Rejected, UnreadableReply
 from actorkit.ids import PersistenceId
 from actorkit.load.retries import RetryBudget
 from actorkit.persistence.calls import Call
@@ -35,7 +35,7 @@ class CallOutcome(msgspec.Struct, Generic[R], frozen=True):
     reply: R | None = None
     """The reply, or `None` after an error."""
     error: CallError | None = None
-    """A `Rejected`, or an error that needs a fix: `HandlerFailed` or `RecoveryFailed`."""
+    """A `Rejected`, or an error that needs a fix: `HandlerFailed`, `RecoveryFailed` or `UnreadableReply`."""
 
 
 async def with_retries(call: Coroutine[Any, Any, R]) -> R:
@@ -100,9 +100,12 @@ async def call_many(
                 break
             tasks.append(asyncio.create_task(batch.outcome_of(call), name="actorkit.call_many"))
             while tasks and (len(tasks) >= in_flight_max or tasks[0].done()):
-                yield await tasks.popleft()
+                # The tasks are cancelled together. If one were cancelled alone, its entity's next call could be sent.
+                yield await asyncio.shield(tasks[0])
+                tasks.popleft()
         while tasks:
-            yield await tasks.popleft()
+            yield await asyncio.shield(tasks[0])
+            tasks.popleft()
         if failure is not None:
             raise failure
     finally:
@@ -192,6 +195,9 @@ def _is_idempotent(call: Call[Any]) -> bool:
 
 
 def _is_transient(error: CallError) -> bool:
+    if isinstance(error, UnreadableReply):
+        # Each attempt would get the same stored reply.
+        return False
     return error.retryable or isinstance(error, OutcomeUnknown)
 
 

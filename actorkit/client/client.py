@@ -404,7 +404,8 @@ class Client:
                 if failure is not None:
                     raise failure
             finally:
-                for future in futures:
+                # Newest first, so that no call is sent in place of its entity's earlier one.
+                for future in reversed(futures):
                     future.cancel()
 
     def events(

@@ -28,6 +28,7 @@ from actorkit import (
     with_retries,
     workflow,
 )
+from actorkit.errors import UnreadableReply
 from actorkit.testing import ActorSystems
 from tests.bulk.ledgers import Ledger, entries
 from tests.support.waiting import block_until, until
@@ -160,6 +161,42 @@ async def test_a_lasting_outage_ends_the_loop_and_sends_no_later_call_of_the_ent
     with pytest.raises(Unavailable):
         await anext(call_many(entries(system, count(), id=lambda _: "a")))
     assert await system.get(Ledger, "a").entered() == []
+
+
+@pytest.mark.pure
+async def test_an_unreadable_reply_is_an_outcome_and_is_not_repeated(actor_system, monkeypatch):
+    system = await actor_system(Ledger)
+    unreadable = UnreadableReply("1", "the reply has another type")
+    faults = Faults(system, monkeypatch, unreadable)
+    outcomes = [each async for each in call_many(entries(system, [1, 2]))]
+    assert outcomes == [CallOutcome("1", "import-1", error=unreadable), CallOutcome("2", "import-2", 2)]
+    assert len(faults.times_s) == 2
+
+
+@pytest.mark.pure
+async def test_a_transaction_in_doubt_is_repeated_and_takes_effect_once(actor_system, monkeypatch):
+    system = await actor_system(Ledger)
+    Faults(system, monkeypatch, LOST)
+    both = atomically(system.get(Ledger, "a").enter(1), system.get(Ledger, "b").enter(2), idempotency_key="both")
+    outcomes = [each async for each in call_many([both, system.get(Ledger, "b").entered()])]
+    assert [each.reply for each in outcomes] == [(1, 2), [2]]
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("turns", range(1, 5))
+async def test_a_cancelled_loop_skips_no_call_of_an_entity(actor_system, turns):
+    async def load():
+        return [each.reply async for each in call_many(entries(system, range(3), id=lambda _: "a"))]
+
+    system = await actor_system(Ledger)
+    loading = asyncio.create_task(load())
+    for _ in range(turns - 1):
+        await asyncio.sleep(0)
+    system.loop.call_soon(loading.cancel)
+    with pytest.raises(asyncio.CancelledError):
+        await loading
+    assert await load() == [0, 1, 2]
+    assert await system.get(Ledger, "a").entered() == [0, 1, 2]
 
 
 async def test_runs_need_no_key_to_start(actor_system):
