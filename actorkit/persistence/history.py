@@ -186,8 +186,11 @@ def rejection_entry(record: Recorded, version: int) -> HistoryEntry:
     """Describe a record that has a rejection. The details include the attributes that its class has set."""
     rejection = rejection_in(record)
     assert rejection is not None
-    attributes = {name: value for name, value in vars(rejection).items() if name not in ("code", "reason", "details")}
-    shown = {"code": rejection.code, "reason": rejection.reason, "details": {**rejection.details, **attributes}}
+    details = {name: value for name, value in vars(rejection).items() if name not in ("code", "reason")}
+    # A subclass may have set ``details`` to any value.
+    if isinstance(details.get("details"), dict):
+        details = {**details.pop("details"), **details}
+    shown = {"code": rejection.code, "reason": rejection.reason, "details": details}
     entry = _entry(record, None, None, plain)
     return msgspec.structs.replace(entry, version=version, rejection=plain(shown))
 

@@ -34,9 +34,17 @@ class Left(State):
 class UsedUp(Rejected, code="history-used-up"): ...
 
 
+class Malformed(Rejected, code="history-malformed"):
+    def __init__(self, problems: list[str]) -> None:
+        super().__init__("The amount is malformed.")
+        self.details = problems
+
+
 class Budget(PersistentActor[Left, Spent], name="history-budget"):
     @command
     def spend(self, cents: int) -> None:
+        if cents < 0:
+            raise Malformed(["negative"])
         if cents > self.state.cents:
             raise UsedUp("The budget is <used> up.", left=self.state.cents)
         self.emit(Spent(cents, ""))
@@ -106,6 +114,12 @@ async def test_a_history_shows_rejections_among_the_events(system):
     assert re.search(rf"(?s)cents = 20.*rejected: {reason}.*key 'c'.*left=20.*request-c.*cents = 10", shown)
 
 
+async def test_a_rejection_may_have_details_that_are_no_mapping(system):
+    await spend(system.get(Budget, "acme"), a=-1)
+    (entry,) = await entries("history-budget/acme")
+    assert entry["rejection"]["details"] == {"details": ["negative"]}
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("journal", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
 @pytest.mark.parametrize("recent", [2, 1_000])
@@ -160,6 +174,8 @@ async def test_the_console_shows_rejections_among_the_events(system):
     await spend(budget, b=80, c=80, d=10, e=11)
     assert re.findall(r"request-(\w)", await page("history-budget/acme")) == list("edcba")
     assert re.findall(r"request-(\w)", await page("history-budget/acme", version=1)) == list("dcba")
+    await spend(budget, f=1)
+    assert re.findall(r"request-(\w)", await page("history-budget/acme", version=1)) == list("fedcba")
     await asyncio.gather(*[spend(budget, **{f"many{number}": 50}) for number in range(30)])
     crowded = await page("history-budget/acme")
     assert crowded.count("history-used-up") == 20

@@ -109,7 +109,7 @@ async def entity(page: Page) -> web.Response:
     later_events = await timeline_events(later, entity_type)
     earlier = await event_at(store, name, version - _EVENTS)
     shown = await store.read_stream(name, after=max(version - _EVENTS, 0), limit=len(timeline.events))
-    rejections, has_more = await _rejections(store, name, shown, earlier, next(iter(later), None))
+    rejections, has_more = await _rejections(store, name, shown + later, earlier, next(reversed(later), None))
     return page.render(
         "entity.html",
         rejections=rejections,
