@@ -34,6 +34,8 @@ _CHECKSUM_BYTES: Final = 4
 _ANY: Final = 0
 _ALWAYS: Final = 1
 """The mark of writes that may have any age. It is not encoded."""
+_NEVER: Final = (1 << 64) - 1
+"""The mark of a token that is wide only in case there were other writes. No unnamed dead letter is newer."""
 _ANY_ENTITY: Final = PersistenceId("", "")
 
 
@@ -276,7 +278,8 @@ class Writes:
         marks = _marks(earlier)
         earlier = earlier - marks
         entries = earlier | newest
-        if newest:
+        # An entity that the token names needs no mark.
+        if _is_wide(newest) or (newest and len(entries) >= ENTITIES_MAX):
             marks.add(_mark(self._record.since or _ALWAYS))
         if len(entries) >= ENTITIES_MAX:
             keys = {_key_of(pid) for pid in self._record.undated.copy()}
@@ -307,8 +310,8 @@ class BrowserWrites(Writes):
     """The writes of a browser, which may have sent others at the same time."""
 
     def token_of_all(self) -> str:
-        """Return a token for all entities. Unlike ``*``, it ignores unrelated dead letters from before these writes."""
-        self._record.add(_ANY_ENTITY)
+        """Return a token for all entities. Unlike ``*``, it fails for no more dead letters than ``token`` does."""
+        self._earlier |= {_Entry(_ANY, _ANY, False), _mark(_NEVER)}
         return self.token
 
 

@@ -8,6 +8,7 @@ import sqlalchemy as sa
 import actorkit
 from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import InvalidToken
+from actorkit.http import WriteTokenCookie
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.database.kept import CURSOR
 from actorkit.projection.database.progress import Progress
@@ -207,6 +208,45 @@ async def test_a_wide_token_fails_for_its_own_dead_letter_and_for_no_older_one(t
         with actorkit.writes() as behind_the_letter:
             await book(system, [*many, "a", "c"], 1)
         await until(lambda: names_the_letter(behind_the_letter.token))
+
+
+async def cookie_after(write, cookie):
+    """Return the token in a browser's cookie after one more request."""
+    sent = []
+
+    async def app(scope, receive, send):
+        await write
+        await send({"type": "http.response.start", "status": 200})
+
+    async def send(message):
+        sent.append(message)
+
+    await WriteTokenCookie(app, name="w")(
+        {"type": "http", "headers": [(b"cookie", f"w={cookie}".encode())]}, None, send
+    )
+    [(_, header)] = sent[0]["headers"]
+    return header.decode().partition(";")[0].removeprefix("w=")
+
+
+@pytest.mark.parametrize("book", [book_in_a_run, book_directly])
+async def test_a_dead_letter_fails_only_the_browser_that_has_caused_it(tmp_path, book):
+    async with (
+        ActorSystem("memory://", shards=1) as system,
+        Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy], settings=EAGER) as reports,
+    ):
+        lucky = await cookie_after(book_directly(system, ["b"], 1), "")
+        lucky = await cookie_after(book_directly(system, ["c"], 1), lucky)
+        unlucky = await cookie_after(book_directly(system, ["d"], 1), "")
+        unlucky = await cookie_after(book(system, ["a"], 13), unlucky)
+        unlucky = await cookie_after(book_directly(system, ["d"], 1), unlucky)
+
+        async def names_the_letter():
+            with pytest.raises(TimeoutError) as raised:
+                await reports.caught_up(Occupancy, unlucky, deadline_s=0.1)
+            return "projected.pool/a is a dead letter" in str(raised.value)
+
+        await until(names_the_letter)
+        assert await held(reports, lucky) == {"b": 1, "c": 1, "d": 2}
 
 
 @workflow(name="projected.trip")
