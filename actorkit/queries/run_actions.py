@@ -125,6 +125,7 @@ async def act_on(
 async def retry(run: Target) -> Report:
     """Resumes a held run with the current code. Unlike ``resume``, it ends no pause."""
     status = await run.status(OPEN_PHASES)
+    is_unchanged = status.phase != Phase.HELD and not await run.is_repeated()
     # Only a key makes the journal record a retry, and so its operator.
     run = run._replace(key=run.key or token_hex(16))
     is_paused = shows_pause(status)
@@ -136,6 +137,10 @@ async def retry(run: Target) -> Report:
         await run.command(RunEntity.resume if is_exhausted else RunEntity.unpause)
     if is_paused:
         return Report("pending", ["The run stays paused. To continue it, use `resume`."])
+    if is_unchanged:
+        return Report("unchanged", ["The run is not held."])
+    if run.is_workflow_paused:
+        return Report("pending", ["The run continues once its whole workflow is resumed."])
     return Report()
 
 

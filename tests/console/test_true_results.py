@@ -85,6 +85,19 @@ async def test_a_paused_workflow_leaves_actions_pending(desk):
     await reaches(desk.system.get(true_review, "w-2"), "refused")
 
 
+async def test_a_retry_counts_only_the_runs_that_it_continues(desk, tmp_path):
+    await desk.start("t-1")
+    assert "0 queued for retry, 1 unchanged" in await desk.runs("retry", "desk_order/t-1")
+    held = desk.system.get(con_buggy, "t-2")
+    await held.start(str(tmp_path / "fix"), "bug")
+    await reaches(held, "held")
+    await desk.runs("pause", "--whole-workflow", "con_buggy")
+    (tmp_path / "fix").touch()
+    assert "0 queued for retry, 1 pending" in await desk.runs("retry", "con_buggy/t-2")
+    await desk.runs("resume", "--whole-workflow", "con_buggy")
+    await reaches(held, "done")
+
+
 async def test_a_fork_under_the_id_of_an_earlier_one_says_so(desk):
     await desk.system.get(con_pack, "f")("book")
     assert (await act(desk, "fork", {"fork_id": "f-2"}, id="con_pack/f")).status == 303
