@@ -120,14 +120,17 @@ async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Pat
     assert [each["remaining"] for each in (made, reserved, released)] == [8, 5, 6]
     assert available["pools"][0]["pool_id"] == "gpu-a100"
     assert [each["remaining"] for each in (*both["reservations"], *freed["releases"])] == [4, 0, 5, 1]
-    _, held, extended, confirmed, spared, _, moved, restocked, closed = checkout
+    _, stay, later, free, _, held, extended, confirmed, spared, _, moved, restocked, closed = checkout
+    assert stay["remaining"] == 0
+    assert later["slots"] == ["2099-08-02", "2099-08-03"]
+    assert [pool["slots"] for pool in free["pools"]] == [{"2099-08-01": {"capacity": 1, "remaining": 1}}]
     assert extended["expires_at"] > held["expires_at"]
     assert confirmed["confirmed"]
     assert spared["released"] == 0
     assert [each["reservation_id"] for each in listed["reservations"]] == [moved["reservation_id"]]
     assert restocked["remaining"] == 3
     assert closed["closed"]
-    assert [pool["pool_id"] for pool in shown["pools"]] == ["gpu-a100", "tuesday"]
+    assert [pool["pool_id"] for pool in shown["pools"]] == ["gpu-a100", "hotel", "tuesday"]
     gpus = shown["pools"][0]
     assert gpus["remaining"] == 5
     assert decode_token(token) == ("gpu-a100", gpus["version"])

@@ -21,6 +21,7 @@ async def test_nul_and_glob_characters_are_text_and_a_dead_letter_is_an_error(tm
             await run(*arguments, tmp_path / directory, 1, True, print)
         monkeypatch.setattr("examples.capacity_service.analytics._storable", lambda text: text)
         await system.get(Pool, "b").change(PoolChange(capacity=1, region="\0"))
-        with pytest.raises(ProjectionStopped, match="1 dead letter"):
+        # The changed handler builds the table again, and fails for both pools.
+        with pytest.raises(ProjectionStopped, match="2 dead letters"):
             await run(*arguments, tmp_path / "report*", 1, True, print)
     assert duckdb.sql(f"SELECT region FROM '{tmp_path}/report[*]/*/*.parquet'").fetchall() == [("e\ufffdu",)]
