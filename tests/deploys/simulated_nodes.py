@@ -16,7 +16,14 @@ from tests.deploys import releases, shop
 from tests.deploys.drill import SETTINGS, SHARDS
 from tests.support.waiting import until
 
-_MAY_REACH_OUTSIDE = "actorkit.projection.", "sqlalchemy.", "aiosqlite.", "prometheus_client.", __name__
+_MAY_REACH_OUTSIDE = (
+    "actorkit.projection.",
+    "actorkit._util.private_files",
+    "sqlalchemy.",
+    "aiosqlite.",
+    "prometheus_client.",
+    __name__,
+)
 _STATEMENT_S = 0.000_5
 _RARE_POLLS = ProjectionSettings(poll_s=0.4)
 """The SQL of each batch takes most of the real time of a simulation."""
