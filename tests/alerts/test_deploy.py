@@ -1,4 +1,4 @@
-"""The files in deploy/, as far as that is possible without containers: their commands run here, on loopback."""
+"""The files in deploy/, as far as that is possible without containers: their commands run here."""
 
 from __future__ import annotations
 
@@ -93,7 +93,10 @@ async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform
     any_host = {"compose": "0.0.0.0:", "kubernetes": "*:"}[platform]
     for name in "ACTORKIT_HTTP", "ACTORKIT_OPERATIONS":
         assert environment[name].startswith(any_host)
-        environment[name] = "127.0.0.1:0"
+    port = free_port()
+    environment["ACTORKIT_HTTP"] = "127.0.0.1:0"
+    # The file's host stays, because the metrics of a port on loopback need no token.
+    environment["ACTORKIT_OPERATIONS"] = f"{any_host}{port}"
     script = SERVICES["setup"]["command"][0].replace("$$", "$")
     script = re.sub("/run/(actorkit|capacity)", str(tmp_path), script)
     setup = [*SERVICES["setup"]["entrypoint"], script]
@@ -111,13 +114,12 @@ async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform
     log = tmp_path / "node.log"
     with running(command, log, env=environment, cwd=tmp_path) as node:
 
-        def address():
+        def is_listening():
             assert node.poll() is None, log.read_text()
-            return re.search(
-                r"operations\.listening.*?(127\.0\.0\.1:\d+)|(127\.0\.0\.1:\d+).*operations\.listening", log.read_text()
-            )
+            return "operations.listening" in log.read_text()
 
-        target = next(filter(None, (await until(address)).groups()))
+        await until(is_listening)
+        target = f"127.0.0.1:{port}"
         assert (await answer(f"http://{target}/metrics"))[0] == 401
 
         job.pop("dns_sd_configs", None)

@@ -119,9 +119,9 @@ def test_the_image_is_compiled_by_the_same_mypy_as_the_released_wheels():
     assert mypy in (PROJECT / "requirements.lock").read_text().splitlines()
 
 
-def status_of(url):
+def status_of(url, **headers):
     try:
-        with urllib.request.urlopen(url, timeout=30) as response:
+        with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=30) as response:
             return response.status
     except HTTPError as error:
         error.close()
@@ -157,6 +157,8 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
     variables |= {"ACTORKIT_JOURNAL": f"sqlite:///{tmp_path}/journal.db", "ACTORKIT_LOCK_DIRECTORY": str(tmp_path)}
     variables |= {"ACTORKIT_PORT": "tcp://127.0.0.1:80", "ACTORKIT_SERVICE_HOST": "127.0.0.1"}
     env = environment() | {name: here(value) for name, value in variables.items()}
+    # The file's host stays, because the metrics of a port on loopback need no token.
+    env["ACTORKIT_OPERATIONS"] = f"{any_host}{ports['9180']}"
     env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
     log = tmp_path / "log"
     with log.open("w") as output:
@@ -171,7 +173,10 @@ def test_a_container_passes_its_probes_and_stops_cleanly(file, application, tmp_
         block_until(is_ready, within_s=120)
         for probe in container.probes:
             subprocess.run([here(word) for word in probe], env=env, check=True, timeout=60)
-        assert status_of(here("http://127.0.0.1:9180/metrics")) == 401
+        metrics = here("http://127.0.0.1:9180/metrics")
+        assert status_of(metrics) == 401
+        token = subprocess.check_output(["actorkit", "journal", "token"], cwd=app, env=env, text=True, timeout=60)
+        assert status_of(metrics, Authorization=f"Bearer {token.strip()}") == 200
         if application == "demo":
             assert status_of(here("http://127.0.0.1:8080/rpc/pools/p")) == 401
         node.terminate()
