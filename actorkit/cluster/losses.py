@@ -34,9 +34,12 @@ class Loss(msgspec.Struct, frozen=True, array_like=True):
     is_open: bool = True
 
 
+_decode: Final = msgspec.json.Decoder(list[Loss]).decode
+
+
 def merged(facts: Iterable[str], more: Iterable[Loss] = ()) -> list[Loss]:
     """Combine lists in any order. The result has the open losses first, and the newest first among them."""
-    found = [loss for fact in set(facts) for loss in msgspec.json.decode(fact, type=list[Loss])]
+    found = [loss for fact in set(facts) for loss in _decode(fact)]
     losses: dict[NodeId, Loss] = {}
     for loss in sorted([*found, *more], key=lambda loss: (loss.is_open, loss.time_us)):
         losses.setdefault(loss.node, loss)
