@@ -63,7 +63,9 @@ async def read(store: str, journal: str, database: str, directory: Path, expecte
     World.mended, World.steps[:] = True, []
     seen = expected["seen"]
     jobs.STEP_KEYS.clear()
-    events = await kit.history(journal)
+    history = await kit.history(journal)
+    same("rejections", [each["rejection"]["code"] for each in history if "rejection" in each], ["too-many"])
+    events = [each for each in history if "rejection" not in each]
     same("history", len(events) == len(expected["history"]) and all(map(has, events, expected["history"])), True)
     same("dead letter", "parked" in await kit.actorkit("dead-letters", "list", "--database", database), True)
     same("refused message", (await kit.actorkit("messages", "retry", "--all", "--journal", journal)).split()[0], "1")
