@@ -63,7 +63,9 @@ async def _read_pages(
     store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int], reads: SharedReads | Store
 ) -> list[Page]:
     ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
-    read = await reads.read_logs(ranges) if ranges else []
+    read: Sequence[Recorded] = []
+    if ranges:
+        read = await reads.read_logs(ranges)
     found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
     short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
     gaps = await gaps_in(store, short)

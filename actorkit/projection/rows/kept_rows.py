@@ -151,7 +151,7 @@ class KeptRows:
         last = sa.select(sa.func.min(LETTER.c.sequence) - 1).filter_by(**entity).where(LETTER.c.state.in_(WAITING))
         if predecessor.version < 0:
             last = sa.select(TAKEN_OVER.c.sequence).filter_by(**entity)
-        # Saved rows lack a cursor if somebody has deleted it. They count as up to date.
+        # Saved rows whose cursor was deleted count as up to date.
         limits = [sa.func.coalesce(each.scalar_subquery(), sa.literal(sys.maxsize)) for each in (position, last)]
         query = sa.select(limits[0].label("actorkit_position"), limits[1].label("actorkit_last"), table)
         query = query.where(table.c[columns.key.name] == deletion.stream.partition("/")[2])

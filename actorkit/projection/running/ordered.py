@@ -144,7 +144,9 @@ class OrderedProjector(Projector):
         if lasts and ((ahead := consumed.ahead(self._cursors, lasts)) or self._cursors[0].ahead):
             lasts[0] = lasts.get(0, self._cursors[0])._replace(ahead=ahead)
         pages = [Page(shard, self._cursors[shard], last, by_shard.get(shard, [])) for shard, last in lasts.items()]
-        return (await self._move(db, pages)).pages if pages else []
+        if not pages:
+            return []
+        return (await self._move(db, pages)).pages
 
     async def _take_whole(self, db: AsyncConnection, batch: Batch, wanted: Sequence[Recorded]) -> FailedEvent | None:
         """Applies the wanted events that ``Batch.before`` leaves for the first one that fails. Returns that failure."""

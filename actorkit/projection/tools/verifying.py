@@ -109,7 +109,9 @@ async def _verify(
         for last in page:
             streams[shard_of(last, store.shards)].append(last)
     problem = await stored_problem(store, engine, table.table_name, version)
-    wrong = [f"{table.table_name} {version} is stopped: {problem}"] if problem else []
+    wrong: list[str] = []
+    if problem:
+        wrong.append(f"{table.table_name} {version} is stopped: {problem}")
     made = _made if table.__child_key__ is None else _made_children
     compared, left_out, total = 0, 0, sum(map(len, streams.values()))
     left = [shard for shard, names in streams.items() if names]
