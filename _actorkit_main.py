@@ -50,7 +50,7 @@ def main() -> None:
     # Import the chosen subcommand here too, and for a node the runtime.
     commands.commands.get(sys.argv[1] if len(sys.argv) > 1 else "")
     if _is_node():
-        importlib.import_module("actorkit.assembly")
+        importlib.import_module("actorkit._node.assembly")
     gc.freeze()
     gc.enable()
     if not _is_server():

@@ -14,14 +14,17 @@ is loaded by the first `ActorSystem`.
 from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
+from actorkit._base.process import run
+from actorkit._base.serialization.sealed import Sealed
+from actorkit._base.write_tokens import Writes, writes
+from actorkit._node.bulk import CallOutcome, call_many, with_retries
+from actorkit._node.config import SystemSettings
+from actorkit._node.system import ActorSystem, step_system
 from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.version import __version__ as __version__
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
-from actorkit.bulk import CallOutcome, call_many, with_retries
-from actorkit.call_context import context, current_context
 from actorkit.cluster.member import Member
-from actorkit.config import SystemSettings
 from actorkit.errors import (
     ActorFailed,
     ActorkitError,
@@ -39,22 +42,20 @@ from actorkit.errors import (
     Unanswered,
     Unavailable,
 )
-from actorkit.load.retries import RetryBudget
-from actorkit.node import ActorSystem, step_system
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.call_context import context, current_context
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
 from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_each, by_range, by_window
+from actorkit.persistence.overload.retries import RetryBudget
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.state_actor import StateActor
 from actorkit.persistence.update import Update
-from actorkit.process import run
 from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View
-from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import atomically
 from actorkit.transactions.function_run import Reply, Transaction
@@ -70,21 +71,20 @@ from actorkit.workflow.output import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
-from actorkit.write_tokens import Writes, writes
 
 if TYPE_CHECKING:
+    from actorkit._node.client import Client
     from actorkit.cli.own_program import system_from_config
-    from actorkit.client import Client
-    from actorkit.erasure import Erasure, Vault
     from actorkit.limits import Debounce, Limit, Rule
+    from actorkit.persistence.erasure import Erasure, Vault
     from actorkit.schedules import Cron, Schedule
     from actorkit.sharded import ShardedActor
     from actorkit.workers import Worker, Workers
 else:
     _LAZY = {
-        "Client": "client",
-        "Erasure": "erasure",
-        "Vault": "erasure",
+        "Client": "_node.client",
+        "Erasure": "persistence.erasure",
+        "Vault": "persistence.erasure",
         "Debounce": "limits",
         "Limit": "limits",
         "Rule": "limits",

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TextIO, cast
 
 from actorkit._util.bare_loop import BareLoop
 from actorkit._util.lazy_logger import LazyLogger
-from actorkit._util.log_writer import LogWriter
 from actorkit._util.nested_loops import current_loop
 from actorkit._util.terminal import printable
+from actorkit.log_writer import LogWriter
 
 if TYPE_CHECKING:
     from structlog.typing import ExcInfo

@@ -15,17 +15,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from actorkit._base.ids import NO_TRACE, Origin, Trace, link_time_us
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.spans import tracing
 from actorkit._util.extras import missing_package
 from actorkit._util.version import __version__
-from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, ConfigurationError, Rejected
-from actorkit.ids import NO_TRACE, Origin, Trace, link_time_us
 from actorkit.journal.protocols import Appended, Gone, Recorded
+from actorkit.persistence.call_context import ambient, capture
 from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_metadata
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.spans import tracing
 from actorkit.transactions.checks import RESULT
 from actorkit.transactions.records import ID_PREFIX
 
@@ -90,7 +90,7 @@ def uninstrument() -> None:
 
 
 class _Tracer:
-    """Implements ``actorkit.spans.Tracer``."""
+    """Implements ``actorkit._base.spans.Tracer``."""
 
     def __init__(self, tracer: otel_trace.Tracer, root_ratio: float, link_after_us: float) -> None:
         self._tracer = tracer

@@ -41,7 +41,7 @@ pytest.register_assert_rewrite(
     "tests.journal.sqlite.append_processes",
     "tests.journal.sqlite.work",
     "tests.limits.jobs",
-    "tests.retention.shop",
+    "tests.sharding.retention.shop",
     "tests.transactions.purses",
 )
 

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar
 
-from actorkit._util.clock import Clock, Randomness
+from actorkit._base.ids import ActorPath
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.actor.timers import Timers
-from actorkit.ids import ActorPath
+from actorkit.clock import Clock, Randomness
 
 M = TypeVar("M")
 N = TypeVar("N")

@@ -14,13 +14,13 @@ from typing import Any, Final
 import msgspec
 
 from actorkit import logs
+from actorkit._base.ids import ActorPath
 from actorkit._util.deadlines import Bucket, Deadlines
 from actorkit._util.loops import check_loop
 from actorkit.actor.dead_letters import DeadLetters, Reason
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.timers import Timer
 from actorkit.errors import ActorStopped, CallError, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import ActorPath
 
 NOTHING: Final = object()
 """Stands for the absence of an item, because ``None`` is a valid message."""

@@ -8,12 +8,12 @@ from threading import get_ident
 from typing import Any, Generic, TypeVar
 
 from actorkit import logs
+from actorkit._base.ids import ActorPath
 from actorkit._util.coroutine_like import looks_async
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
 from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
-from actorkit.ids import ActorPath
 
 M = TypeVar("M")
 

@@ -8,7 +8,7 @@ from contextvars import copy_context
 from typing import Any, Final, TypeVar
 
 from actorkit import logs
-from actorkit._util.clock import Clock, Randomness
+from actorkit._base.ids import ActorPath
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
@@ -16,8 +16,8 @@ from actorkit.actor.cell import ActorServices, Cell
 from actorkit.actor.dead_letters import DeadLetters
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
+from actorkit.clock import Clock, Randomness
 from actorkit.errors import ConfigurationError
-from actorkit.ids import ActorPath
 
 N = TypeVar("N")
 

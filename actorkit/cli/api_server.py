@@ -11,13 +11,13 @@ from typing import Any, Final
 import click
 from aiohttp import web
 
+from actorkit._node.system import ActorSystem
 from actorkit._util.extras import missing_package
 from actorkit._util.introspection import signature_of
 from actorkit.http import Api, Listener
 from actorkit.http.hosting.aiohttp_server import AiohttpServer
 from actorkit.http.hosting.host import GRACE_MAX_S, GRACE_MIN_S, IDLE_MAX_S, Host, HostOptions, Server, StartFailed
 from actorkit.http.hosting.server_log import configured_logger
-from actorkit.node import ActorSystem
 from actorkit.operations.guard import bracketed
 from actorkit.remoting.security import host_and_port
 

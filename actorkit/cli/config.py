@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
 import click
 
 from actorkit import logs
-from actorkit._postgres.address import parse_address
-from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._base.postgres.address import parse_address
+from actorkit._base.postgres.dsn import PasswordSource, postgres_body
+from actorkit._node.config import SystemSettings
 from actorkit._util.stray_text import tidied
 from actorkit.cli.config_file import ConfigError, Given, Key, Layer, read_entries, why_unreadable
 from actorkit.cli.config_options import URL_KEYS
 from actorkit.cli.config_values import Setting, changed, settings_in
-from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import PostgresSettings, SqliteSettings

@@ -13,10 +13,13 @@ import click
 from aiohttp import web
 
 from actorkit import logs
+from actorkit._node.admin.cluster import MemberWatch
+from actorkit._node.admin.entities import count_entities
+from actorkit._node.built_in import JOB_TYPES
+from actorkit._node.system import ActorSystem
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
-from actorkit.built_in import JOB_TYPES
 from actorkit.cli.config import current_config
 from actorkit.cli.config_options import TidyOption
 from actorkit.cli.modules import import_entity_class
@@ -25,14 +28,11 @@ from actorkit.cli.user_code import import_modules
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
-from actorkit.node import ActorSystem
 from actorkit.operations.guard import Guard
 from actorkit.operations.members import living_members
 from actorkit.operations.partitions import surveyed
 from actorkit.operations.port import listen_on
 from actorkit.persistence.declaration import EntityType
-from actorkit.queries.cluster import MemberWatch
-from actorkit.queries.entities import count_entities
 from actorkit.sharding.region import declared_types
 
 _SHUTDOWN_S: Final = 1.0
@@ -75,8 +75,8 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
     import_modules(modules)
 
     async def serve(store: Store) -> None:
-        from actorkit.console.app import Console
-        from actorkit.console.source import Host
+        from actorkit._node.console.app import Console
+        from actorkit._node.console.source import Host
 
         logs.configure(json=not os.isatty(2), level="WARNING")
         classes = {} if modules else await _named_classes(store)

@@ -13,15 +13,15 @@ import click
 import msgspec
 
 from actorkit import logs
+from actorkit._node.diff.comparing import Comparison, Report
+from actorkit._node.diff.messages import Load
+from actorkit._node.diff.reading import open_for_reading
+from actorkit._node.diff.revision import revision
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.config import Config, current_config, current_password
 from actorkit.cli.config_file import ConfigError, read_entries
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, table_of
 from actorkit.cli.user_code import module_name
-from actorkit.diff.comparing import Comparison, Report
-from actorkit.diff.messages import Load
-from actorkit.diff.reading import open_for_reading
-from actorkit.diff.revision import revision
 from actorkit.errors import ActorkitError
 
 

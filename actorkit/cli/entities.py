@@ -12,23 +12,23 @@ from typing import Any, cast
 import click
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._node.admin.changes import Change
+from actorkit._node.admin.entities import entity_ids, known_promise, version_at
+from actorkit._node.admin.fields import ChangeTracker
+from actorkit._node.admin.rejections import read_rejections
+from actorkit._node.admin.values import decoded, microseconds_of
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_entity_class
 from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.cli.user_code import import_modules
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Recorded, Store, StoredForms
 from actorkit.journal.reading.browsing import last_sequence
 from actorkit.journal.reading.events import event_at
 from actorkit.persistence.checks.known_schemas import modules_of, state_actor_names
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
-from actorkit.queries.changes import Change
-from actorkit.queries.entities import entity_ids, known_promise, version_at
-from actorkit.queries.fields import ChangeTracker
-from actorkit.queries.rejections import read_rejections
-from actorkit.queries.values import decoded, microseconds_of
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import (
     EXPLANATIONS,
     Participant,

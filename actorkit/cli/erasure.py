@@ -11,7 +11,7 @@ import click
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.config_options import TidyOption
 from actorkit.cli.opened import as_json, print_table, table_of
-from actorkit.erasure import Erasure, Vault
+from actorkit.persistence.erasure import Erasure, Vault
 
 _vault = click.option(
     "--vault",

@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from actorkit import logs
+from actorkit._node.system import ActorSystem
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import (
     as_json,
@@ -27,7 +28,6 @@ from actorkit.journal.protocols import Store
 from actorkit.limits import LimitStatus, PermitStatus, list_limits, read_limit
 from actorkit.limits.control import LimitControl
 from actorkit.limits.overrides import EACH_KEY, TOTAL
-from actorkit.node import ActorSystem
 from actorkit.workflow.model.state import Phase
 
 _key = click.option("--key", help="Change the rule of this key instead of the total.")

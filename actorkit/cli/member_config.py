@@ -16,13 +16,13 @@ from typing import Any, Final, TypeVar, cast
 import click
 from click.core import ParameterSource
 
+from actorkit._node.config import SystemSettings
 from actorkit._util.redaction import redact, shown
 from actorkit._util.stray_text import tidied
 from actorkit.cli.config import Config, config_option, current_config, load, use, variable_of
 from actorkit.cli.config_file import ConfigError, Given, Key, Layer
 from actorkit.cli.config_options import URL_KEYS, expected_of, is_list, set_variable_of, variables_of
 from actorkit.cli.config_values import settings_in
-from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 

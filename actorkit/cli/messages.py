@@ -7,11 +7,11 @@ from typing import Literal
 
 import click
 
+from actorkit._node.admin.messages import RejectedMessage, rejected_messages, resolve_rejected
 from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import Store
-from actorkit.queries.messages import RejectedMessage, rejected_messages, resolve_rejected
 
 _CELL_MAX_CHARS = 2_000
 _ids = click.argument("ids", type=int, nargs=-1)

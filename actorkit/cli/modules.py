@@ -11,8 +11,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final
 
+from actorkit._node.built_in import BUILT_IN_TYPES
 from actorkit._util.importing import OutsideProject, import_from_project
-from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.journal.protocols import StoredForms
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.checks.known_schemas import modules_of

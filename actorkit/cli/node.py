@@ -16,8 +16,10 @@ import structlog
 from click.core import ParameterSource
 
 from actorkit import logs
+from actorkit._base.process import run
+from actorkit._node.built_in import JOB_TYPES
+from actorkit._node.system import ActorSystem
 from actorkit._util.terminal import printable
-from actorkit.built_in import JOB_TYPES
 from actorkit.cli.api_server import ApiServer, maker_of
 from actorkit.cli.config import current_config, doubt
 from actorkit.cli.config_file import ConfigError
@@ -42,8 +44,6 @@ from actorkit.cli.serving import (
 from actorkit.cli.user_code import import_modules, module_name, named
 from actorkit.http.hosting.host import HostOptions
 from actorkit.journal.parts import parts_of
-from actorkit.node import ActorSystem
-from actorkit.process import run
 from actorkit.sharded.registry import sharded_types
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker

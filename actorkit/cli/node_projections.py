@@ -8,14 +8,14 @@ from typing import Any, cast
 
 import click
 
-from actorkit._postgres.dsn import PasswordSource
+from actorkit._base.postgres.dsn import PasswordSource
+from actorkit._node.system import ActorSystem
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit.cli.config import current_config, placed
 from actorkit.cli.member_config import as_given, blaming, place_of
 from actorkit.cli.preflight import check_tls_files
 from actorkit.cli.user_code import named
-from actorkit.node import ActorSystem
 
 
 def import_projections(names: Sequence[str]) -> list[Any]:

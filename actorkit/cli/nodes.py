@@ -14,6 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from rich.live import Live
 from rich.table import Table
 
+from actorkit._node.admin.cluster import drain_node
+from actorkit._node.admin.ports import NotAnswered, ask_node, operations_session
 from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import (
     as_json,
@@ -27,8 +29,6 @@ from actorkit.cli.opened import (
 )
 from actorkit.journal.protocols import Store
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
-from actorkit.queries.cluster import drain_node
-from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
 _ANSWER_S = 10.0
 _POLL_S = 0.2

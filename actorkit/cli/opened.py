@@ -16,16 +16,16 @@ from rich.progress import MofNCompleteColumn, Progress, TaskID
 from rich.table import Column, Table
 
 from actorkit import logs
+from actorkit._node.system import ActorSystem
 from actorkit._util.redaction import redact
 from actorkit._util.stray_text import variable
 from actorkit._util.terminal import printable
-from actorkit.call_context import context
 from actorkit.cli.config import config_option, current_config, tls_of
 from actorkit.cli.config_options import TidyOption
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
-from actorkit.node import ActorSystem
+from actorkit.persistence.call_context import context
 
 if TYPE_CHECKING:
     from actorkit.operations.members import Shards

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from actorkit._postgres.dsn import postgres_body
+from actorkit._base.postgres.dsn import postgres_body
 from actorkit.cli.config import config_option, load
 from actorkit.cli.config_options import TidyOption
 

@@ -11,12 +11,12 @@ import structlog
 from click.core import ParameterSource
 
 from actorkit import logs
+from actorkit._node.config import SystemSettings
+from actorkit._node.system import ActorSystem
 from actorkit.cli.member_config import MemberCommand, place_of
 from actorkit.cli.node import node
 from actorkit.cli.serving import pop_member_options
-from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
-from actorkit.node import ActorSystem
 
 _TEXTS: Final = ("journal", "name", "listen", "advertise", "operations")
 """The arguments that are checked together with the configuration, as flags are."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from actorkit import logs
-from actorkit._postgres.address import parse_address
+from actorkit._base.postgres.address import parse_address
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.config import current_config, current_password
 from actorkit.cli.opened import as_json, print_table, store_of, table_of

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from actorkit._postgres.address import parse_address
-from actorkit._postgres.dsn import postgres_body
+from actorkit._base.postgres.address import parse_address
+from actorkit._base.postgres.dsn import postgres_body
 from actorkit._util.terminal import printable
 from actorkit.cli.config_file import ConfigError, Given
 from actorkit.journal.parts import parts_of

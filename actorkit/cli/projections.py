@@ -171,7 +171,7 @@ def list_projections(database: str, as_json: bool) -> None:
     """List projections with their state and dead letters."""
 
     async def show(engine: Any, kept: Any) -> None:
-        from actorkit.queries import projections
+        from actorkit._node.admin import projections
 
         rows = await projections.list_projections(engine)
         if as_json:
@@ -207,7 +207,7 @@ async def _version_of(engine: Any, kept: Any, name: str, version: int | None) ->
 
 def _set_paused(database: str, name: str, version: int | None, *, paused: bool) -> None:
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.queries.projections import set_paused
+        from actorkit._node.admin.projections import set_paused
 
         found = await _version_of(engine, kept, name, version)
         await set_paused(engine, name, found, paused=paused)
@@ -525,7 +525,7 @@ def list_letters(database: str, as_json: bool) -> None:
     """List the dead letters, oldest first."""
 
     async def show(engine: Any, kept: Any) -> None:
-        from actorkit.queries.projections import dead_letters
+        from actorkit._node.admin.projections import dead_letters
 
         found = await dead_letters(engine)
         if as_json:
@@ -548,7 +548,7 @@ def show(id: int, database: str, as_json: bool) -> None:
     """Show a dead letter's event and traceback."""
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.queries.projections import dead_letters
+        from actorkit._node.admin.projections import dead_letters
 
         letter = next((each for each in await dead_letters(engine, after=id - 1, limit=1) if each.id == id), None)
         if letter is None:
@@ -570,7 +570,7 @@ def _tell(database: str, ids: tuple[int, ...], every: bool, state: Literal["retr
         raise click.UsageError("Give either dead letter ids or --all. `actorkit dead-letters list` shows the ids.")
 
     async def work(engine: Any, kept: Any) -> None:
-        from actorkit.queries.projections import resolve_dead_letters
+        from actorkit._node.admin.projections import resolve_dead_letters
 
         count = await resolve_dead_letters(engine, None if every else ids, state)
         if not count:

@@ -9,6 +9,8 @@ from typing import Any
 import click
 import msgspec
 
+from actorkit._base.serialization import zones
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit._util.terminal import printable
 from actorkit._util.unix_time import from_unix_us
 from actorkit.cli.opened import as_json, store_of, with_journal, with_store
@@ -18,8 +20,6 @@ from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.tools.comparing import lag_of
 from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
-from actorkit.serialization import zones
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import callers_key
 from actorkit.transactions.losses import CrossingShare, crossing_shares, losses
 

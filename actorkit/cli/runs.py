@@ -14,6 +14,13 @@ import click
 import msgspec
 
 from actorkit import logs
+from actorkit._base.ids import PersistenceId
+from actorkit._node.admin import run_actions
+from actorkit._node.admin.operators import described_pauses, pausable_workflows
+from actorkit._node.admin.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
+from actorkit._node.admin.run_activity import SLOT_WANTED, shown_phases, stored_activity
+from actorkit._node.admin.run_timeline import read_run
+from actorkit._node.system import ActorSystem
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import (
     as_json,
@@ -26,15 +33,8 @@ from actorkit.cli.opened import (
 )
 from actorkit.cli.options import Duration, JournalGroup
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.run_search import attribute_index
-from actorkit.node import ActorSystem
-from actorkit.queries import run_actions
-from actorkit.queries.operators import described_pauses, pausable_workflows
-from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
-from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
-from actorkit.queries.run_timeline import read_run
 from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import OPEN_PHASES, Phase

@@ -13,7 +13,10 @@ import click
 import structlog
 from click.core import ParameterSource
 
-from actorkit._postgres.dsn import PasswordSource
+from actorkit._base.postgres.dsn import PasswordSource
+from actorkit._node.clustering import check_message_size
+from actorkit._node.config import SystemSettings
+from actorkit._node.system import ActorSystem
 from actorkit._util.redaction import shown
 from actorkit._util.stray_text import tidied
 from actorkit._util.terminal import printable
@@ -31,11 +34,8 @@ from actorkit.cli.member_config import (
 )
 from actorkit.cli.preflight import check_host, check_journal_file, check_ports, check_tls_files
 from actorkit.cli.user_code import named
-from actorkit.clustering import check_message_size
-from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.journal.sqlite_paths import meant_file
-from actorkit.node import ActorSystem
 from actorkit.remoting.security import advertised, host_and_port
 from actorkit.workers import Worker
 

@@ -7,11 +7,11 @@ from typing import Any, Final, cast
 
 import click
 
+from actorkit._node.admin.lineage import EVENTS_DEFAULT, EVENTS_MAX, Lineage, read_lineage, why_not_found
+from actorkit._node.admin.lineage_nodes import TraceEvent, TraceNode
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.journal.protocols import Store
-from actorkit.queries.lineage import EVENTS_DEFAULT, EVENTS_MAX, Lineage, read_lineage, why_not_found
-from actorkit.queries.lineage_nodes import TraceEvent, TraceNode
 
 _FIELDS_MAX_CHARS: Final = 160
 

@@ -11,6 +11,7 @@ import click
 import structlog
 
 from actorkit import logs
+from actorkit._base.process import run
 from actorkit._util.stray_text import tidied
 from actorkit._util.terminal import printable
 from actorkit.cli.config_options import env_option
@@ -29,7 +30,6 @@ from actorkit.cli.serving import (
     slots_by_pool,
 )
 from actorkit.cli.user_code import import_modules, module_name
-from actorkit.process import run
 from actorkit.workers import Worker
 
 _log = structlog.get_logger("actorkit.workers")

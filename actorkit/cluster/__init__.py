@@ -11,9 +11,9 @@ Start reading at ``membership``, which explains the protocol.
 - ``settings``: ``ClusterSettings``.
 """
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.ids import NodeId
 
 __all__ = ["Cluster", "ClusterSettings", "Member", "NodeId", "Status"]

@@ -15,9 +15,9 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Membership
-from actorkit.ids import NodeId
 
 LOSSES: Final = "losses"
 """The name of the fact that carries the list."""

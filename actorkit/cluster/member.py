@@ -7,7 +7,7 @@ from enum import Enum, IntEnum
 
 import msgspec
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 
 
 class Status(IntEnum):

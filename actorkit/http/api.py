@@ -11,8 +11,11 @@ from urllib.parse import unquote
 
 import msgspec
 
-from actorkit.call_context import context
-from actorkit.client import Client
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.public_json import encode
+from actorkit._base.write_tokens import writes
+from actorkit._node.client import Client
+from actorkit._node.system import ActorSystem
 from actorkit.errors import ConfigurationError, DeclarationError, InvalidId
 from actorkit.http import asgi
 from actorkit.http.access import Allow, ApiCall
@@ -30,18 +33,15 @@ from actorkit.http.runs import run_routes
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams
 from actorkit.http.views import ViewRoute
-from actorkit.ids import PersistenceId
-from actorkit.node import ActorSystem
+from actorkit.persistence.call_context import context
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
 from actorkit.readmodel.presence import Presence
-from actorkit.serialization.public_json import encode
 from actorkit.sharded.declaration import addressable_type_of, sharded_type_of
 from actorkit.workflow.declaration import Workflow
-from actorkit.write_tokens import writes
 
 if TYPE_CHECKING:
     from aiohttp import web

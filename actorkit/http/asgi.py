@@ -10,12 +10,12 @@ from contextlib import AsyncExitStack, suppress
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
 
+from actorkit._node.client import Client
+from actorkit._node.system import ActorSystem
 from actorkit._util.life_cycle import Phase
 from actorkit._util.tasks import Tasks, log_crash
-from actorkit.client import Client
 from actorkit.http.current import serving_node
 from actorkit.http.exchange import LIST_HEADERS, POLL_S, Exchange, Response
-from actorkit.node import ActorSystem
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Final
 
+from actorkit._node.system import ActorSystem
 from actorkit.errors import ConfigurationError
-from actorkit.node import ActorSystem
 
 
 class ServingNode:

@@ -12,6 +12,9 @@ from typing import Annotated, Any, Final, NamedTuple, Union, cast
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.public_json import encode
+from actorkit._node.system import ActorSystem
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError, JournalUnavailable
 from actorkit.http.exchange import POLL_S
@@ -20,14 +23,11 @@ from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams, data_field, require_stream
-from actorkit.ids import PersistenceId
 from actorkit.journal.removal import newest_origin
-from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.problems import Problem
-from actorkit.serialization.public_json import encode
 from actorkit.sharding.event_envelope import EventEnvelope
 
 LAST_ID_HEADER: Final = "Last-Event-ID"

@@ -8,6 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.serialization.checks import already_checked
+from actorkit._base.serialization.public_json import encode
+from actorkit._node.system import ActorSystem
 from actorkit.errors import DeclarationError
 from actorkit.http.failures import encode_problem, problem_of
 from actorkit.http.inputs import Arguments, Parameter, read_query
@@ -15,10 +18,7 @@ from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import REF, Schema, Schemas
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import Streams, data_field, require_stream
-from actorkit.node import ActorSystem
 from actorkit.persistence.update import Update
-from actorkit.serialization.checks import already_checked
-from actorkit.serialization.public_json import encode
 from actorkit.sharded.declaration import SHARDED_QUERY, ShardedType
 from actorkit.sharded.following import may_pass
 

@@ -13,14 +13,14 @@ from urllib.parse import parse_qs
 
 import msgspec
 
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.serialization.given import given_of
+from actorkit._base.serialization.public_json import encode
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.http.schemas import RAW_INPUT, REF, Schema, Schemas
 from actorkit.http.settings import ApiSettings
 from actorkit.problems import Problem
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.given import given_of
-from actorkit.serialization.public_json import encode
-from actorkit.serialization.signatures import Signature
 
 _PARAMETERS_MAX: Final = 200
 _SHOWN_MAX: Final = 8

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
+from actorkit._base.ids import ENTITY_ID_MAX_CHARS
 from actorkit.http.events import CURSOR, LAST_ID_HEADER, EventsRoute
 from actorkit.http.exchange import TOKEN_HEADER
 from actorkit.http.followed import FollowRoute
@@ -19,7 +20,6 @@ from actorkit.http.runs import RunStatus
 from actorkit.http.schemas import REF, Schema, Schemas
 from actorkit.http.security import checked_scheme
 from actorkit.http.streams import EVENT_STREAM
-from actorkit.ids import ENTITY_ID_MAX_CHARS
 from actorkit.problems import Problem
 
 _JSON: Final = "application/json"

@@ -9,7 +9,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
-from actorkit.node import ActorSystem
+from actorkit._node.system import ActorSystem
 
 
 def add_owner_hint(headers: dict[str, str], system: ActorSystem, cls: type[Any], id: str) -> None:

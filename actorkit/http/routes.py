@@ -10,14 +10,14 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.checks import already_checked
+from actorkit._node.system import ActorSystem
 from actorkit.http.access import Allow, ApiCall, Kind
 from actorkit.http.exchange import Exchange
 from actorkit.http.inputs import Arguments, Body, Decoded, Parameter, read_query
 from actorkit.http.keys import check_key, choose_key, scoped_key, unquoted
-from actorkit.ids import PersistenceId
-from actorkit.node import ActorSystem
 from actorkit.problems import Problem
-from actorkit.serialization.checks import already_checked
 from actorkit.sharded.declaration import SHARDED_QUERY, addressable_type_of
 
 

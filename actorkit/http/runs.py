@@ -11,20 +11,20 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.checks import already_checked, checks_of
+from actorkit._base.serialization.encoding import check_size, read_json
+from actorkit._base.serialization.exchange import exchanged_encoding
+from actorkit._base.serialization.given import digest_of_json
+from actorkit._node.system import ActorSystem
 from actorkit.errors import CallError, DeclarationError, OutcomeUnknown, Rejected
 from actorkit.http.access import check_secret
 from actorkit.http.exchange import until_first
 from actorkit.http.inputs import Arguments, Body, Decoded, Parameter
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.settings import ApiSettings
-from actorkit.ids import PersistenceId
-from actorkit.node import ActorSystem
 from actorkit.persistence.commands import Method
 from actorkit.problems import Problem
-from actorkit.serialization.checks import already_checked, checks_of
-from actorkit.serialization.encoding import check_size, read_json
-from actorkit.serialization.exchange import exchanged_encoding
-from actorkit.serialization.given import digest_of_json
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.model.attributes import OWNER

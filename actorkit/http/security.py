@@ -8,10 +8,10 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from actorkit._base.serialization.public_json import encode
 from actorkit.errors import ConfigurationError
 from actorkit.http.schemas import Schema
 from actorkit.logs import get_logger
-from actorkit.serialization.public_json import encode
 
 _log = get_logger("actorkit.http")
 

@@ -9,8 +9,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from actorkit._base.write_tokens import BrowserWrites, writes
 from actorkit.errors import ConfigurationError, InvalidToken
-from actorkit.write_tokens import BrowserWrites, writes
 
 if TYPE_CHECKING:
     from aiohttp import web

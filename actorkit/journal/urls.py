@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from urllib.parse import unquote, urlsplit
 
-from actorkit._postgres.dsn import postgres_body
+from actorkit._base.postgres.dsn import postgres_body
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.stray_text import tidied

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, cast
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ConfigurationError
-from actorkit.ids import PersistenceId
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL
 from actorkit.limits.rules import Rule

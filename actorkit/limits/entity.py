@@ -20,9 +20,8 @@ from typing import Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from actorkit.call_context import context, current_context
+from actorkit._base.ids import NO_TRACE
 from actorkit.errors import Rejected
-from actorkit.ids import NO_TRACE
 from actorkit.limits.overrides import EACH_KEY, KEY, Override, changes_rules, with_override
 from actorkit.limits.rules import DECLARED, Rule, Rules, grant_time_us, has_room, late_turn_us, token_at_us
 from actorkit.limits.tickets import (
@@ -46,6 +45,7 @@ from actorkit.limits.tickets import (
 from actorkit.limits.turns import Turns
 from actorkit.limits.watcher import Watcher
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.call_context import context, current_context
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.handling.entity import entity_of

@@ -10,9 +10,9 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.slices import in_slices
 from actorkit._util.unix_time import from_unix_us
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.listing import each_stream
 from actorkit.limits.entity import LimitEntity

@@ -10,14 +10,14 @@ from contextvars import Context, copy_context
 from types import TracebackType
 from typing import Any, Final, ParamSpec, cast
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import DECLARED, Rules
 from actorkit.limits.tickets import LIMIT_TYPE, signal_name
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.work import Step, Wait, scopes
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.function.permits import Permits

@@ -10,10 +10,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from actorkit.call_context import detached
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError, ConfigurationError
-from actorkit.ids import PersistenceId
 from actorkit.limits.tickets import LIMIT_TYPE, LimitState, signal_name
+from actorkit.persistence.call_context import detached
 from actorkit.persistence.commands import Method
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.per_node.pauses import Pauses, StoppedRuns

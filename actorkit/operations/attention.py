@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from actorkit._util.clock import Clock
 from actorkit._util.loops import running_loop
+from actorkit.clock import Clock
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.partitioned.groups import partial_reads
 from actorkit.journal.protocols import Store

@@ -16,22 +16,22 @@ from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.cluster.tasks import task_reports
-from actorkit.clustering import Clustering
 from actorkit.journal.archive.log import find_archive
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
-from actorkit.load.shedding import LoadShedder
 from actorkit.operations.attention import Attention
 from actorkit.operations.partitions import PartitionHealth, known_health
-from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.handling.services import Counters
+from actorkit.persistence.overload.shedding import LoadShedder
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
-from actorkit.retention.retention import Retention
 from actorkit.sharded.counts import Counts
 from actorkit.sharded.host import ShardedHost
+from actorkit.sharding.incoming import Incoming
+from actorkit.sharding.outbox.relays import AnyRelay
 from actorkit.sharding.region import Region
+from actorkit.sharding.retention.retention import Retention
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from actorkit.workflow.runner.host import RunHost
 
@@ -131,6 +131,14 @@ _READ_MODEL: Final = {
 """The read model's metrics by name: the attribute that counts each, and its help text."""
 
 
+class Clustered(Protocol):
+    """The parts that connect a node to its cluster."""
+
+    cluster: Cluster
+    remoting: Remoting
+    incoming: Incoming
+
+
 class Measured(Protocol):
     """The parts of an ``ActorSystem`` that are measured."""
 
@@ -141,12 +149,14 @@ class Measured(Protocol):
     writer: Writer
     relay: AnyRelay
     counters: Counters
-    clustering: Clustering
     read_model: ReadModel
     runner: RunHost
     retention: Retention
     sharded: ShardedHost
     standby: StandbyWatch
+
+    @property
+    def clustering(self) -> Clustered: ...
 
     @property
     def ready(self) -> str | None: ...

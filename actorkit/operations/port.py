@@ -19,11 +19,12 @@ import structlog
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from actorkit._base.ids import NodeId
+from actorkit._base.process import end_process
 from actorkit._util.sockets import host_to_bind
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventError
-from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.exposition import collected, rendered
@@ -35,7 +36,6 @@ from actorkit.operations.partitions import surveyed
 from actorkit.operations.turns import Turns
 from actorkit.persistence.declaration import EntityType
 from actorkit.problems import Problem
-from actorkit.process import end_process
 from actorkit.remoting.security import host_and_port
 
 _log = structlog.get_logger("actorkit.operations")

@@ -7,10 +7,9 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
-from actorkit import program
-from actorkit.analysis.sources import note_loaded_files
+from actorkit._base import program
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import DeclarationError, ValueTooLarge
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
 from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
@@ -24,6 +23,7 @@ from actorkit.persistence.messages import BUILT_IN_COMMANDS
 from actorkit.persistence.reminders import AHEAD_UTC, due_time_us, set_reminder
 from actorkit.persistence.state import State
 from actorkit.persistence.stored_timers import BEAT
+from actorkit.persistence.user_code.sources import note_loaded_files
 
 S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)

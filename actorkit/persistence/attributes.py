@@ -11,9 +11,9 @@ from functools import cached_property
 from inspect import get_annotations, getattr_static
 from typing import Any
 
-from actorkit.analysis.purity import attributes_changed
+from actorkit._base.serialization import plain
 from actorkit.errors import DeclarationError
-from actorkit.serialization import plain
+from actorkit.persistence.user_code.purity import attributes_changed
 
 
 class Attributes:

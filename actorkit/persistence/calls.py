@@ -14,20 +14,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, TypeVar
 
+from actorkit._base.ids import NO_TRACE, PersistenceId, Trace
+from actorkit._base.serialization.signatures import Signature
+from actorkit._base.serialization.values import EXACT
+from actorkit._base.write_tokens import Block, Record, cover_run, current_block
 from actorkit._util.coroutine_like import CoroutineLike
 from actorkit._util.deadlines import Bucket
 from actorkit._util.introspection import is_in_task_repr
 from actorkit._util.old_runs import is_in_old_run
 from actorkit._util.version import is_compiled
-from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
+from actorkit.persistence.call_context import ambient, capture
 from actorkit.persistence.kinds import Kind
 from actorkit.persistence.records import CommandOutcome
-from actorkit.serialization.signatures import Signature
-from actorkit.serialization.values import EXACT
-from actorkit.write_tokens import Block, Record, cover_run, current_block
 
 R = TypeVar("R")
 

@@ -14,8 +14,10 @@ from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
 
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.schemas import Schema, encode_schema, schema_of, without_nested_fields
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.decimals import node_decimals
-from actorkit.analysis.entities import EntityCode
 from actorkit.errors import ConfigurationError, DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.attributes import Attributes
@@ -31,9 +33,7 @@ from actorkit.persistence.extension.stream_starts import (
 )
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.schemas import Schema, encode_schema, schema_of, without_nested_fields
-from actorkit.serialization.signatures import Signature
+from actorkit.persistence.user_code.entities import EntityCode
 
 NO_EVENT: Final = NewEvent("", 0, b"")
 """The placeholder event of a command that only sends messages or sets reminders.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from actorkit.analysis.rejections import why_misread
 from actorkit.errors import (
     ActorFailed,
     CallError,
@@ -18,6 +17,7 @@ from actorkit.errors import (
     UnreadableReply,
 )
 from actorkit.persistence.records import CommandOutcome, decode_outcome, encode_rejection
+from actorkit.persistence.user_code.rejections import why_misread
 
 TEXT_MAX_CHARS = 2_000
 """The length to which an error's text is cut when it is sent to another node."""

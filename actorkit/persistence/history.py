@@ -16,9 +16,14 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization import models, zones
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.serialization.model_types import is_model
+from actorkit._base.serialization.sealed import with_sealed_hidden
+from actorkit._base.serialization.untyped import restored
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import Rejected, VersionNotReached
-from actorkit.ids import PersistenceId
 from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
@@ -26,11 +31,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
 from actorkit.persistence.records import decode_metadata, decode_outcome
 from actorkit.persistence.recovering.recovery import Recovery, recover
-from actorkit.serialization import models, zones
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.model_types import is_model
-from actorkit.serialization.sealed import with_sealed_hidden
-from actorkit.serialization.untyped import restored
 
 _PAGE_EVENTS: Final = 200
 

@@ -19,9 +19,9 @@ from uuid import UUID
 
 import msgspec
 
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.models import info_of
 from actorkit.errors import DeclarationError
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import info_of
 
 _RESERVED: Final = frozenset({"where", "ids", "limit"})
 """The parameters of ``View.find``. A field with one of these names cannot be indexed."""

@@ -13,16 +13,16 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.ids import Trace
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import Rejected, Unavailable
-from actorkit.ids import Trace
 from actorkit.journal.protocols import Settlement
 from actorkit.journal.records import POSTED
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.kinds import COMMAND, MESSAGES
 from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.signatures import Signature
 
 
 class _Delivery:

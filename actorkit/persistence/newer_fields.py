@@ -18,8 +18,8 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from actorkit._base.serialization.comparison import find_difference
 from actorkit.errors import DeclarationError
-from actorkit.serialization.comparison import find_difference
 
 _split: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 _join: Final = msgspec.msgpack.Encoder().encode

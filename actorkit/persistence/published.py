@@ -17,16 +17,16 @@ from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_orig
 
 import msgspec
 
+from actorkit._base.serialization.comparison import has_equal_fields, has_own_equality
+from actorkit._base.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.models import all_parts
+from actorkit._base.serialization.signatures import hints_of
 from actorkit._util.decimals import node_decimals
 from actorkit._util.introspection import signature_of
-from actorkit.analysis.identity import Identity, identity_of_view
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
-from actorkit.serialization.comparison import has_equal_fields, has_own_equality
-from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import all_parts
-from actorkit.serialization.signatures import hints_of
+from actorkit.persistence.user_code.identity import Identity, identity_of_view
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
 """The maximum encoded size of a published value: 64 KiB, less room for the version that is sent with it. The limit

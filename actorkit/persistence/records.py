@@ -12,11 +12,11 @@ from zlib import crc32
 
 import msgspec
 
-from actorkit.analysis.rejections import encode_declared
+from actorkit._base.ids import Origin, Trace
+from actorkit._base.serialization.signatures import DIGEST_BYTES
+from actorkit._base.serialization.untyped import restored, tagged
 from actorkit.errors import Rejected
-from actorkit.ids import Origin, Trace
-from actorkit.serialization.signatures import DIGEST_BYTES
-from actorkit.serialization.untyped import restored, tagged
+from actorkit.persistence.user_code.rejections import encode_declared
 
 
 class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -9,9 +9,9 @@ from typing import Any, ClassVar, Protocol, TypeVar, cast, dataclass_transform
 import msgspec
 from msgspec import field
 
-from actorkit.analysis.sources import note_loaded_files
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event, added
+from actorkit.persistence.user_code.sources import note_loaded_files
 
 S = TypeVar("S", bound="State")
 E = TypeVar("E", bound=Event)

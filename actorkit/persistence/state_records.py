@@ -15,7 +15,12 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.analysis.set_order import set_fields
+from actorkit._base.serialization import plain, zones
+from actorkit._base.serialization.comparison import find_difference
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.models import info_of
+from actorkit._base.serialization.schemas import Schema, schema_of
+from actorkit._base.serialization.values import find_alteration
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.journal.protocols import EventPage, NewEvent
 from actorkit.logs import here
@@ -26,12 +31,7 @@ from actorkit.persistence.extension.stream_starts import DELETED, STATE_RECORD, 
 from actorkit.persistence.newer_fields import NewerFields, find_newer_fields
 from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.state import State
-from actorkit.serialization import plain, zones
-from actorkit.serialization.comparison import find_difference
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.models import info_of
-from actorkit.serialization.schemas import Schema, schema_of
-from actorkit.serialization.values import find_alteration
+from actorkit.persistence.user_code.set_order import set_fields
 
 STATE_MAX_BYTES: Final = 256_000
 """The largest encoded state. Each command that changes a state encodes, checks and stores all of it."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import Rejected
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.kinds import COMMAND
 from actorkit.persistence.reminders import set_reminder
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.signatures import Signature
 
 
 def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: bytes) -> Any:

@@ -25,6 +25,7 @@ from aiokafka.errors import (
 )
 from aiokafka.partitioner import DefaultPartitioner
 
+from actorkit._base.serialization.public_json import check_masks, check_masks_in, encode
 from actorkit._util.slices import TimeSlice
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, DeclarationError
@@ -34,7 +35,6 @@ from actorkit.projection.events import EventHandler, FailedEvent, Sources, cause
 from actorkit.projection.outputs import ChannelDown, ChannelOutput
 from actorkit.projection.projection import AtLeastOnce
 from actorkit.projection.settings import ProjectionSettings
-from actorkit.serialization.public_json import check_masks, check_masks_in, encode
 
 __all__ = ["CloudEvent", "KafkaSink"]
 

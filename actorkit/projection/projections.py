@@ -12,15 +12,16 @@ from typing import Any, Final, Self, cast
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
-from actorkit._postgres.dsn import PasswordSource
+from actorkit._base.ids import PersistenceId
+from actorkit._base.postgres.dsn import PasswordSource
+from actorkit._base.write_tokens import Scope, token_of
 from actorkit._util.bare_loop import BareLoop
 from actorkit._util.life_cycle import LifeCycle, despite_cancellation
-from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
-from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.call_context import detached
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection.database.engine import engine_of
 from actorkit.projection.database.migrations import migrate
@@ -36,7 +37,6 @@ from actorkit.projection.running.sink import SinkProjector
 from actorkit.projection.running.sink_start import check_sink, register_sink
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
-from actorkit.write_tokens import Scope, token_of
 
 _DEADLINE_S: Final = 2.0
 _STARTS: Final = 5

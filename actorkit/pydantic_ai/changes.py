@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.serialization.untyped import restored
 from actorkit.errors import HoldRun
 from actorkit.pydantic_ai.values import UNREADABLE, UNWRITABLE, Reader, Writer
-from actorkit.serialization.untyped import restored
 from actorkit.workflow.function.step_inputs import fingerprint
 from actorkit.workflow.function.variables import (
     ATOMS,

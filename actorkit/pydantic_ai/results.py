@@ -17,8 +17,8 @@ from pydantic import BaseModel, ConfigDict, TypeAdapter
 from pydantic_ai import BinaryContent, FileUrl, ToolReturn, UploadedFile, UserError
 from pydantic_ai.durable_exec import DurabilityCodec
 
+from actorkit._base.serialization.untyped import restored
 from actorkit.pydantic_ai.values import UNREADABLE, Reader, Writer
-from actorkit.serialization.untyped import restored
 from actorkit.workflow.function.variables import Memory, class_of
 
 _FILES: Final = (BinaryContent, FileUrl, UploadedFile)

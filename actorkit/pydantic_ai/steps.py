@@ -13,10 +13,10 @@ import msgspec
 from pydantic_ai import Agent, RunContext
 from pydantic_ai.durable_exec import model_error_retry_after, record_durable_unit
 
+from actorkit._base.process import is_shutdown
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import HoldRun, Rejected
 from actorkit.logs import get_logger
-from actorkit.process import is_shutdown
 from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure

@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from pydantic import BaseModel
 
-from actorkit.serialization.untyped import tagged
+from actorkit._base.serialization.untyped import tagged
 from actorkit.workflow.function.variables import ATOMS, Memory, Place, all_contents, class_of, overwrite
 
 UNWRITABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
@@ -30,8 +30,13 @@ _COLLECTIONS: Final = (list, deque, bytearray, set, dict, defaultdict, OrderedDi
 _FACTORIES: Final[tuple[Any, ...]] = (list, set, dict, int, float, str)
 """Those of a ``defaultdict``. The index is stored."""
 _MOVED_TO: Final = {
+    "actorkit.erasure.vault": "actorkit.persistence.erasure.vault",
+    "actorkit.ids": "actorkit._base.ids",
+    "actorkit.load.retries": "actorkit.persistence.overload.retries",
     "actorkit.readmodel.index": "actorkit.readmodel.reading.index",
     "actorkit.readmodel.pages": "actorkit.readmodel.reading.pages",
+    "actorkit.serialization.sealed": "actorkit._base.serialization.sealed",
+    "actorkit.write_tokens": "actorkit._base.write_tokens",
 }
 """The stored names of modules that have moved. Other classes are named ``Entry`` and ``Page`` too."""
 _STORED_AS: Final = {present: stored for stored, present in _MOVED_TO.items()}

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding, check_size
+from actorkit._base.serialization.exchange import exchanged
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.schemas import Shape, schema_of
 from actorkit.errors import DeclarationError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.indexes import Index, declared_indexes
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
-from actorkit.serialization.encoding import Encoding, check_size
-from actorkit.serialization.exchange import exchanged
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.schemas import Shape, schema_of
 
 if TYPE_CHECKING:
     from actorkit.readmodel.presence_host import PresenceHost

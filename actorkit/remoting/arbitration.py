@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import msgspec
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 
 
 class Applicant(msgspec.Struct, frozen=True):

@@ -19,8 +19,8 @@ from typing import ClassVar
 
 import msgspec
 
+from actorkit._base.ids import NodeId
 from actorkit.errors import FrameError, WireError
-from actorkit.ids import NodeId
 from actorkit.remoting.arbitration import Applicant
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 
 
 class Peer(msgspec.Struct, frozen=True):

@@ -14,10 +14,10 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from actorkit._util.clock import Randomness
+from actorkit._base.ids import NodeId
 from actorkit._util.tasks import Tasks, log_crash
+from actorkit.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
-from actorkit.ids import NodeId
 from actorkit.logs import get_logger
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState

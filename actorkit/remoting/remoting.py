@@ -19,9 +19,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from actorkit._util.clock import Randomness
+from actorkit._base.ids import NodeId
+from actorkit.clock import Randomness
 from actorkit.errors import ConfigurationError, DeclarationError, Overloaded
-from actorkit.ids import NodeId
 from actorkit.logs import get_logger
 from actorkit.remoting.connection import RemotingCounters
 from actorkit.remoting.events import Peer, PeerEvent

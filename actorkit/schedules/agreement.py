@@ -15,9 +15,9 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.serialization.marks import unmarked
 from actorkit.cluster.member import Member
 from actorkit.schedules.cron import SchedulePlan
-from actorkit.serialization.marks import unmarked
 
 _SUMMARY_LABEL: Final = "actorkit.schedule-plans"
 _JOBS_LABEL: Final = "actorkit.schedule-jobs"

@@ -13,13 +13,13 @@ from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast,
 
 import msgspec
 
+from actorkit._base.serialization.encoding import check_size
+from actorkit._base.serialization.marks import marked_arguments, stored_arguments
+from actorkit._base.serialization.models import dumped
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.events import added
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, seconds_last
-from actorkit.serialization.encoding import check_size
-from actorkit.serialization.marks import marked_arguments, stored_arguments
-from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run_context import digest_of
 

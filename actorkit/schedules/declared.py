@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from actorkit._base.serialization.encoding import check_size
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import CallError, ConfigurationError
@@ -28,7 +29,6 @@ from actorkit.schedules.agreement import Summary, job_labels, labels_of, maybe_r
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
-from actorkit.serialization.encoding import check_size
 
 _log = structlog.get_logger("actorkit.schedules")
 

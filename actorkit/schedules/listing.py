@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.schedules.schedule import SCHEDULE_TYPE, Schedule
 from actorkit.schedules.timetable import ScheduleStatus

@@ -11,12 +11,12 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 
+from actorkit._base.ids import NO_TRACE
 from actorkit._util.unix_time import from_unix_us, to_unix_us
-from actorkit.call_context import context
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected
-from actorkit.ids import NO_TRACE
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.call_context import context
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.handling.entity import entity_of

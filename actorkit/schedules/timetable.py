@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.ids import NO_TRACE, Trace
+from actorkit._base.ids import NO_TRACE, Trace
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 from actorkit.schedules.cron import SchedulePlan

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
 
+from actorkit._base.ids import PersistenceId
 from actorkit.actor.timers import Timers
 from actorkit.errors import ConfigurationError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import Method
 

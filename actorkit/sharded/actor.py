@@ -8,9 +8,10 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, cast, get_args, get_origin
 
-from actorkit import logs, program
-from actorkit._util.clock import Clock
+from actorkit import logs
+from actorkit._base import program
 from actorkit.actor.supervision import SupervisionStrategy
+from actorkit.clock import Clock
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import Reminder
 from actorkit.persistence.actor import names_around
@@ -26,7 +27,7 @@ from actorkit.sharded.reminders import stored_call
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as TypeVarWithDefault
 
-    from actorkit.node import ActorSystem
+    from actorkit._node.system import ActorSystem
 
     S = TypeVarWithDefault("S", bound=State, default=Any)
 

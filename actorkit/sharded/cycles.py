@@ -16,8 +16,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import Unavailable
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharded.turn import Turn
 

@@ -6,13 +6,13 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.kinds import Kind
 from actorkit.persistence.published import Published
-from actorkit.serialization.signatures import Signature
 
 # A query counts as a write too. Nothing keeps it from having effects, so it must not simply be run again.
 SHARDED_COMMAND: Final = Kind(name="sharded command", writes=True, is_sharded=True)

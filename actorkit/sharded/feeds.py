@@ -16,12 +16,12 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.serialization.signatures import Signature
+from actorkit._base.serialization.values import EXACT
 from actorkit.errors import WireError
 from actorkit.persistence.calls import Handler
 from actorkit.remoting.events import Connected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
-from actorkit.serialization.signatures import Signature
-from actorkit.serialization.values import EXACT
 from actorkit.sharded.activation import Activation
 from actorkit.sharded.declaration import SHARDED_QUERY
 from actorkit.sharded.publishing import parameter_encodings

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.loops import running_loop
 from actorkit.persistence.commands import EntityReference, Method
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.signatures import Signature
 from actorkit.sharded.activation import Activation
 from actorkit.sharded.declaration import SHARDED_QUERY
 

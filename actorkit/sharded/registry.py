@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable
 from typing import Any
 
-from actorkit import program
+from actorkit._base import program
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import EntityType

@@ -11,16 +11,16 @@ import asyncio
 from inspect import isawaitable
 from typing import Any, Final
 
-from actorkit.call_context import capture
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import CallError, JournalError
-from actorkit.ids import PersistenceId
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Settlement, Store
+from actorkit.persistence.call_context import capture
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.keeper_names import keeper_name
 from actorkit.persistence.messages import ACTOR_COMMAND, RING_NAME, reject_damaged
 from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder, encode_stored_call
-from actorkit.serialization.signatures import Signature
 from actorkit.sharded.declaration import SHARDED_COMMAND, SHARDED_QUERY
 
 

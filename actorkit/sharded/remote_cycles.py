@@ -15,11 +15,11 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import CallError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler
-from actorkit.serialization.signatures import Signature
 from actorkit.sharded.cycles import CALLERS_MAX, cycle_error
 from actorkit.sharded.declaration import SHARDED_QUERY
 from actorkit.sharded.turn import Turn

@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import ValueTooLarge
 from actorkit.journal.protocols import Reminder
 from actorkit.journal.records import PendingRow
 from actorkit.persistence.messages import RING_NAME
 from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharded.turn import TurnKind
 
 _REMINDERS_MAX_BYTES: Final = 400_000

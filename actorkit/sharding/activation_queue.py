@@ -18,7 +18,7 @@ from collections import OrderedDict, deque
 from itertools import accumulate
 from typing import Any, Final
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharding.shard import Shard
 

@@ -14,9 +14,9 @@ from typing import Final
 
 import structlog
 
-from actorkit.analysis.identity import Identity
 from actorkit.cluster.cluster import Cluster
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.user_code.identity import Identity
 
 _HASHES: Final = "identities"
 _VALUES: Final = "identity-values"

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.deadlines import LATE_MAX_S, Bucket, Deadlines
 from actorkit.errors import (
     ActorFailed,
@@ -29,10 +30,9 @@ from actorkit.errors import (
     Unavailable,
     WireError,
 )
-from actorkit.ids import PersistenceId
-from actorkit.load.transit import Transit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.failures import failure_of, not_accepted_by
+from actorkit.persistence.overload.transit import Transit
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn

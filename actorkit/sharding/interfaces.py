@@ -18,14 +18,14 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from actorkit.analysis.rejections import declared_attributes, renamed_attribute
+from actorkit._base.serialization.call_schemas import ValueSchema, conflicts
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import facts_in, lease_in, present_members
 from actorkit.errors import CallMismatch, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import Handler
-from actorkit.serialization.call_schemas import ValueSchema, conflicts
+from actorkit.persistence.user_code.rejections import declared_attributes, renamed_attribute
 
 _HASH: Final = "interface_hash"
 _TEXT: Final = "interface"

@@ -31,7 +31,7 @@ from typing import Annotated
 
 import msgspec
 
-from actorkit.ids import ENTITY_ID_MAX_CHARS, Trace
+from actorkit._base.ids import ENTITY_ID_MAX_CHARS, Trace
 from actorkit.persistence.failures import Failure
 
 REMAINING_MAX_S = 1e9

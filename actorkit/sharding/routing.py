@@ -34,7 +34,7 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit._util.clock import Randomness
+from actorkit.clock import Randomness
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.sharding.settings import ShardingSettings

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import DeclarationError, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.logs import get_logger
-from actorkit.serialization.encoding import Encoding
 from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
 from actorkit.sql.places import Place

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import HoldRun, Rejected
-from actorkit.serialization.encoding import Encoding
 from actorkit.sql.table import ARGUMENTS, Entry, Outcome, Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.model.outcomes import decode_rejection, encode_checked_rejection

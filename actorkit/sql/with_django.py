@@ -10,8 +10,8 @@ from functools import partial
 from importlib import import_module
 from typing import Any, TypeVar
 
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import HoldRun
-from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.table import Table
 from actorkit.workflow.attempt.scope import Attempt

@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import DeclarationError, HoldRun, Rejected
-from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once

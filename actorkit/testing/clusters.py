@@ -15,11 +15,11 @@ from typing import Any, TypeVar, TypeVarTuple, cast, overload
 
 from msgspec.structs import replace
 
+from actorkit._base.ids import PersistenceId
+from actorkit._node.config import SystemSettings
+from actorkit._node.system import ActorSystem
 from actorkit.cluster.tasks import TaskFunctions
-from actorkit.config import SystemSettings
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import PersistenceId
-from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference, addressed

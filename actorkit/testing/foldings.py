@@ -14,14 +14,14 @@ import warnings
 from collections.abc import Sequence
 from typing import Any, Final
 
+from actorkit._base.serialization.comparison import find_difference
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.serialization.plain import is_private
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.checks.trials import try_out
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovering.snapshots import describe_round_trip_loss, encode_state
-from actorkit.serialization.comparison import find_difference
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.plain import is_private
 from actorkit.testing.rendering import differences, indented, shown
 
 _CALLER: Final = 5

@@ -19,8 +19,8 @@ from typing import Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import DeclarationError
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Settlement, StoredEvent
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType, entity_type_of

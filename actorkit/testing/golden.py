@@ -17,13 +17,13 @@ from typing import Any, cast
 
 import msgspec
 
+from actorkit._base.serialization import models
 from actorkit.errors import DeclarationError, EventError
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.state import State
 from actorkit.persistence.state_records import StateType
-from actorkit.serialization import models
 from actorkit.testing.rendering import shown
 
 _UPDATE = "Run pytest with --golden-update, review what it added, and commit the file."

@@ -7,8 +7,8 @@ import sys
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
+from actorkit._node.system import ActorSystem
 from actorkit.errors import ConfigurationError
-from actorkit.node import ActorSystem
 from actorkit.testing.systems import ALONE, logging_set_up
 
 if TYPE_CHECKING:

@@ -19,11 +19,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from actorkit._node.system import ActorSystem
 from actorkit._util.loops import running_loop
 from actorkit.errors import SimulationStuck
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, AppendResult, NewEvent, RunNote
-from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.testing.simulation.loop import SimulatedLoop

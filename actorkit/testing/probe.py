@@ -21,7 +21,7 @@ from actorkit.actor.ref import ActorRef
 from actorkit.testing.rendering import differences, indented, numbered, shown
 
 if TYPE_CHECKING:
-    from actorkit.node import ActorSystem
+    from actorkit._node.system import ActorSystem
 
 
 T = TypeVar("T")

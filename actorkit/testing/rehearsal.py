@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from actorkit import logs
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import HandlerFailed, Rejected
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.checks.direct_changes import ChangeChecks

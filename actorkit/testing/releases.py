@@ -13,8 +13,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from actorkit import program
-from actorkit.diff.revision import locate
+from actorkit._base import program
+from actorkit._node.diff.revision import locate
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.actor import PersistentActor
 from actorkit.sharded.registry import sharded_types

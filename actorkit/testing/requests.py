@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, overload
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import Addressed, EntityReference

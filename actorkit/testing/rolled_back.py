@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from actorkit._util.clock import SystemClock
-from actorkit.call_context import trace_of_json
-from actorkit.client import Client
-from actorkit.client.sending import SqlConnection, Target, execute, insert
+from actorkit._base.ids import PersistenceId
+from actorkit._node.client import Client
+from actorkit._node.client.sending import SqlConnection, Target, execute, insert
+from actorkit._node.system import ActorSystem
+from actorkit.clock import SystemClock
 from actorkit.errors import Rejected
-from actorkit.ids import PersistenceId
-from actorkit.node import ActorSystem
+from actorkit.persistence.call_context import trace_of_json
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import posted_call
 from actorkit.sharding.settings import ShardingSettings

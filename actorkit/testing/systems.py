@@ -14,13 +14,13 @@ from typing import Any, TypeVar
 import structlog
 
 from actorkit import logs
+from actorkit._node.config import SystemSettings
+from actorkit._node.system import ActorSystem
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.cluster.tasks import TaskFunctions
-from actorkit.config import SystemSettings
 from actorkit.errors import JournalFailed
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
-from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.schedules import SchedulePlan

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar, cast
 
+from actorkit._node.system import ActorSystem
 from actorkit.journal.protocols import Recorded
-from actorkit.node import ActorSystem
 from actorkit.persistence.events import Event
 from actorkit.persistence.records import Metadata, encode_metadata
 from actorkit.projection.outputs import Rows

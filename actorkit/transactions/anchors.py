@@ -19,11 +19,11 @@ from typing import Any, Final, Union, get_args, get_origin
 
 import msgspec
 
+from actorkit._base.serialization.signatures import Signature, hints_of
 from actorkit.errors import DeclarationError, IdempotencyKeyReused, Rejected
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.kinds import COMMAND
-from actorkit.serialization.signatures import Signature, hints_of
 from actorkit.transactions.advice import Advice
 from actorkit.transactions.api import Item
 from actorkit.transactions.checks import RESULT, outcome_of

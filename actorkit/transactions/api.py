@@ -15,14 +15,14 @@ from typing import Any, Final, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, 
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import CONTENT_MAX_BYTES, Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ValueTooLarge
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.commands import Method
 from actorkit.persistence.kinds import SNAPSHOT, TRANSACTION
-from actorkit.serialization.encoding import CONTENT_MAX_BYTES, Encoding
-from actorkit.serialization.signatures import Signature
 from actorkit.transactions.checks import READ
 
 CALLS_MAX: Final = 64

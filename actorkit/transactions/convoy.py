@@ -22,8 +22,8 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec.structs import replace
 
+from actorkit._base.ids import Trace
 from actorkit.errors import OutcomeUnknown
-from actorkit.ids import Trace
 from actorkit.transactions.hops import Fate, Hop, HopSignature, Verdict, record_of
 from actorkit.transactions.records import Layout, Predecessor, Share, TransactionRecord, encode_record
 
@@ -35,7 +35,7 @@ CONDITIONS_FROM_PROTOCOL: Final = 8
 """The first version of the wire protocol in which a member may have checks or a fence."""
 
 
-class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ConvoyMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One transaction of a convoy."""
 
     id: str
@@ -68,7 +68,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class ConvoyHop(Hop, frozen=True, array_like=True, gc=False):
     """A convoy on its way. ``stops`` has no requests, and ``promises`` has a guard for each held entity."""
 
-    members: tuple[Member, ...] = ()
+    members: tuple[ConvoyMember, ...] = ()
     numbers: tuple[tuple[int, ...], ...] = ()
     """For each stop, the indexes of the members that have its entity."""
     crossings: int = 0
@@ -93,7 +93,7 @@ def may_have_committed(verdict: Verdict) -> bool:
     return isinstance(verdict.error, OutcomeUnknown) or verdict.has_stored_member
 
 
-def fates_of(members: Sequence[Member], state_actors: Collection[str], record_max_bytes: int) -> tuple[Fate, ...]:
+def fates_of(members: Sequence[ConvoyMember], state_actors: Collection[str], record_max_bytes: int) -> tuple[Fate, ...]:
     """Decide the members of a convoy that has visited all its entities."""
     fates: list[Fate] = []
     undone: set[str] = set()
@@ -109,7 +109,7 @@ def fates_of(members: Sequence[Member], state_actors: Collection[str], record_ma
     return tuple(fates)
 
 
-def _fate_of(member: Member, undone: set[str], order: _Order, record_max_bytes: int) -> Fate:
+def _fate_of(member: ConvoyMember, undone: set[str], order: _Order, record_max_bytes: int) -> Fate:
     hop = member.hop
     if member.left is not None:
         return Fate(member.left)

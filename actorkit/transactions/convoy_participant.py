@@ -14,9 +14,9 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from actorkit._base.ids import NO_TRACE
 from actorkit._util.slices import SLICE_S
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import NO_TRACE
 from actorkit.journal.records import GUARD, Append, Feature, NewEvent, Promise
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.handling.entity import Entity
@@ -27,7 +27,7 @@ from actorkit.transactions.convoy import (
     MEMBER_MAX_BYTES,
     TRIP_MAX_BYTES,
     ConvoyHop,
-    Member,
+    ConvoyMember,
     fates_of,
     in_doubt,
     may_have_committed,
@@ -162,7 +162,7 @@ class ConvoyParticipant(Participant):
         else:
             self._send_on(onward, None)
 
-    def _run_member(self, number: int, member: Member, time_us: int, room_bytes: int) -> Member:
+    def _run_member(self, number: int, member: ConvoyMember, time_us: int, room_bytes: int) -> ConvoyMember:
         """Run a member's calls, and keep or undo their events. Return the member as the later entities get it."""
         entity = self._entity
         work = Work(entity, self._calls[number], time_us, member.expected)
@@ -190,7 +190,7 @@ class ConvoyParticipant(Participant):
             entity.is_damaged = True
         return result
 
-    def _decide_members(self, members: Sequence[Member], fates: tuple[Fate, ...], time_us: int) -> None:
+    def _decide_members(self, members: Sequence[ConvoyMember], fates: tuple[Fate, ...], time_us: int) -> None:
         """Commit the convoy as its last entity, if there is anything to store."""
         entity = self._entity
         verdict = Verdict(levels=self._levels, fates=fates)
@@ -379,7 +379,7 @@ def _is_unusual(work: Work) -> bool:
 
 
 def _promises(
-    guards: Sequence[Promise], members: Sequence[Member], fates: Sequence[Fate], stamp: int
+    guards: Sequence[Promise], members: Sequence[ConvoyMember], fates: Sequence[Fate], stamp: int
 ) -> tuple[Promise, ...]:
     """Return a promise with all appends of each held entity. An entity without any keeps its guard."""
     drafts: dict[str, list[tuple[bytes, TransactionRecord]]] = {}

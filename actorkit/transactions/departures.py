@@ -24,17 +24,17 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.deadlines import LATE_MAX_S
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable
-from actorkit.ids import PersistenceId
-from actorkit.load.admission import Overload
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.handling.services import EntityServices
-from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, Member
+from actorkit.persistence.overload.admission import Overload
+from actorkit.transactions.convoy import TRIP_MAX_BYTES, ConvoyHop, ConvoyMember
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hop_handlers import CONVOY, empty_query, stored_query
 from actorkit.transactions.hops import Fate, Request, Verdict, pid_of, stops_of
-from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lane, Lanes, suits
+from actorkit.transactions.lanes import AGE_MAX_S, ConvoyLane, Demand, Lanes, suits
 from actorkit.transactions.order import SHARED_FROM, KnownLevels, busy_by_node, by_node
 from actorkit.transactions.records import Share, TransactionRecord
 
@@ -81,7 +81,7 @@ class Rider(Protocol):
     expects_rejection: bool | None
     """What its last trip has shown, if any."""
 
-    def as_member(self, places: Mapping[str, int], *, expects_rejection: bool) -> Member: ...
+    def as_member(self, places: Mapping[str, int], *, expects_rejection: bool) -> ConvoyMember: ...
 
     def stream_of(self, index: int) -> str: ...
 
@@ -126,7 +126,7 @@ class _Trip:
     )
     unconfirmed: int = 0
     expected: int = 0
-    """The value of ``Lane.expected`` after the trip."""
+    """The value of ``ConvoyLane.expected`` after the trip."""
 
 
 class Departures:
@@ -160,7 +160,7 @@ class Departures:
         """The entities that have rejected members on their last trip, and passed none."""
         self._demand = Demand()
         self._lanes = Lanes[Rider]()
-        self._due: dict[Lane[Rider], None] = {}
+        self._due: dict[ConvoyLane[Rider], None] = {}
         self._probes: dict[str, asyncio.Future[Any]] = {}
         """The unanswered query to each stalled entity."""
         self._refused_s: dict[str, float] = {}
@@ -220,7 +220,7 @@ class Departures:
     def _enter_lane(self, rider: Rider) -> None:
         self._schedule(self._lanes.add(rider, self._loop.time()))
 
-    def _schedule(self, lane: Lane[Rider]) -> None:
+    def _schedule(self, lane: ConvoyLane[Rider]) -> None:
         """Have a lane depart in the next turn of the loop, if it is due."""
         if lane.is_due:
             if not self._due:
@@ -238,7 +238,7 @@ class Departures:
                 for each in self._lanes.renew(lane, self._loop.time()):
                     self._depart_from(each)
 
-    def _depart_from(self, lane: Lane[Rider]) -> None:
+    def _depart_from(self, lane: ConvoyLane[Rider]) -> None:
         for stream in {stream: None for rider in lane.waiting for stream in rider.requests}:
             if not self._is_reachable(pid_of(stream)):
                 self._probe(stream)
@@ -293,7 +293,7 @@ class Departures:
                 staying.append(rider)
         return staying
 
-    def _send(self, lane: Lane[Rider], riders: list[Rider]) -> None:
+    def _send(self, lane: ConvoyLane[Rider], riders: list[Rider]) -> None:
         now_s = self._loop.time()
         numbers: dict[str, list[int]] = {stream: [] for rider in riders for stream in rider.requests}
         nodes = {stream: self._node_of(stream) for stream in numbers}
@@ -304,7 +304,7 @@ class Departures:
         # The appends are stored on the way back. In this order, a projection meets the members one after another.
         riders.sort(key=lambda rider: (-rider.trips, -max(map(places.__getitem__, rider.requests))))
         contexts = self._services.provided(Holds).contexts
-        members: list[Member] = []
+        members: list[ConvoyMember] = []
         for number, rider in enumerate(riders):
             for stream in rider.requests:
                 numbers[stream].append(number)
@@ -485,7 +485,7 @@ class Departures:
             self._loop.call_later(pause_s, self._end_pause, lane)
         self._schedule(lane)
 
-    def _end_pause(self, lane: Lane[Rider]) -> None:
+    def _end_pause(self, lane: ConvoyLane[Rider]) -> None:
         lane.expected = 0
         self._schedule(lane)
 

@@ -10,10 +10,10 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.history import HistoryEntry
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import Layout, Share, TransactionRecord, handlers_of, is_transaction_id, record_in
 from actorkit.transactions.shares import promise_of, record_at, records_in, transaction_id
 

@@ -15,13 +15,13 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import CallError, Unavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.records import Promise
 from actorkit.persistence.failures import Failure, failure_of
 from actorkit.persistence.records import CommandOutcome
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.signatures import Signature
 from actorkit.transactions.records import CallRecord, Layout, Share, TransactionRecord, decode_record
 
 HOLD_S: Final = 2.0

@@ -70,7 +70,7 @@ class Demand:
 
 
 @dataclass(slots=True, eq=False)
-class Lane(Generic[T]):
+class ConvoyLane(Generic[T]):
     formed_s: float
     streams: list[str]
     waiting: list[T]
@@ -100,10 +100,10 @@ class Lanes(Generic[T]):
     """The lanes of one node."""
 
     def __init__(self) -> None:
-        self.of: dict[str, Lane[T]] = {}
+        self.of: dict[str, ConvoyLane[T]] = {}
         """The lane of each entity that has one."""
 
-    def add(self, transaction: T, now_s: float) -> Lane[T]:
+    def add(self, transaction: T, now_s: float) -> ConvoyLane[T]:
         """Let a transaction wait in the lane of its entities, and return that lane."""
         streams = tuple(transaction.requests)
         lane = self._join(streams, now_s)
@@ -112,8 +112,8 @@ class Lanes(Generic[T]):
             lane.links[streams] = None
         return lane
 
-    def _join(self, streams: tuple[str, ...], now_s: float) -> Lane[T]:
-        lane: Lane[T] | None = None
+    def _join(self, streams: tuple[str, ...], now_s: float) -> ConvoyLane[T]:
+        lane: ConvoyLane[T] | None = None
         new: list[str] = []
         for stream in streams:
             other = self.of.get(stream)
@@ -124,13 +124,13 @@ class Lanes(Generic[T]):
             elif other is not lane:
                 lane = self._merge(lane, other)
         if lane is None:
-            lane = Lane(now_s, [], [], {})
+            lane = ConvoyLane(now_s, [], [], {})
         lane.streams += new
         for stream in new:
             self.of[stream] = lane
         return lane
 
-    def _merge(self, one: Lane[T], other: Lane[T]) -> Lane[T]:
+    def _merge(self, one: ConvoyLane[T], other: ConvoyLane[T]) -> ConvoyLane[T]:
         if len(other.streams) > len(one.streams):
             return self._merge(other, one)
         one.streams += other.streams
@@ -144,7 +144,7 @@ class Lanes(Generic[T]):
         other.clear()
         return one
 
-    def renew(self, lane: Lane[T], now_s: float) -> list[Lane[T]]:
+    def renew(self, lane: ConvoyLane[T], now_s: float) -> list[ConvoyLane[T]]:
         """Return the lanes that take the place of one without a trip: itself, unless it is old."""
         if lane.streams and now_s < lane.formed_s + AGE_MAX_S:
             return [lane]

@@ -11,15 +11,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import JournalCorrupt
-from actorkit.ids import shard_of
 from actorkit.journal.notes import DECISION, INTENT, Note, first_key
 from actorkit.journal.partitioned.groups import by_partition, router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.tools.comparing import lost_records
 from actorkit.persistence.records import decode_metadata
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import TransactionRecord, is_transaction_id, record_in
 from actorkit.transactions.shares import promise_of, records_in, records_of

@@ -18,6 +18,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
 from actorkit.journal.partitioned.groups import router_of
@@ -26,7 +27,6 @@ from actorkit.journal.records import GUARD, Append, Appended, AppendResult, Conf
 from actorkit.persistence.extension.ownership import ShardOwnership
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.persistence.records import decode_metadata, encode_metadata, with_transaction
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import TransactionRecord, decode_record, encode_record, record_for
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import Append, Promise
 from actorkit.persistence.records import decode_metadata
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, is_transaction_id, record_in
 

@@ -15,13 +15,13 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import JournalCorrupt
-from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import ANY, Append, Promise
 from actorkit.journal.removal import gaps_in
 from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, promises_in, transaction_id

@@ -9,6 +9,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from actorkit._base.spans import tracing
 from actorkit.errors import CallError, HandlerFailed, Rejected, Unavailable
 from actorkit.journal.engine.checks import refusals
 from actorkit.journal.records import GUARD, Append, Feature, Promise
@@ -20,7 +21,6 @@ from actorkit.persistence.failures import NOT_ACCEPTED
 from actorkit.persistence.handling.appends import append_of
 from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.records import decode_outcome, encode_rejection, metadata_of
-from actorkit.spans import tracing
 from actorkit.transactions.api import SIZE_MAX_BYTES
 from actorkit.transactions.checks import READ, REJECTED, RESULT, Stale, fingerprint, outcome_of
 from actorkit.transactions.hops import CheckedHop, Hop, Request

@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from itertools import islice, takewhile
 from typing import Final
 
-from actorkit.ids import NO_TRACE
+from actorkit._base.ids import NO_TRACE
 from actorkit.limits.entity import batches, is_full
 from actorkit.limits.rules import grant_time_us, has_room, token_at_us
 from actorkit.persistence.actor import PersistentActor

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.slices import in_slices
 from actorkit._util.unix_time import from_unix_us
-from actorkit.ids import PersistenceId
 from actorkit.journal.reading.listing import each_stream
 from actorkit.limits.rules import Rule
 from actorkit.workflow.attempt.pools import POOL_TYPE, why_unserved

@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from actorkit._base.ids import NO_TRACE, Trace
+from actorkit._base.spans import tracing
 from actorkit.errors import ConfigurationError, Rejected
-from actorkit.ids import NO_TRACE, Trace
 from actorkit.logs import get_logger
-from actorkit.spans import tracing
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.slots import AttemptListener
 from actorkit.workflow.attempt.invocation import StepServices, invoke

@@ -13,10 +13,10 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from actorkit.call_context import detached
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError
-from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
+from actorkit.persistence.call_context import detached
 from actorkit.workers.state import PoolState, StepTicket, WorkerOffer
 from actorkit.workflow.attempt.pools import POOL_TYPE, UNREACHABLE_LEASES, Place, slot_wanted, why_unserved
 from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks

@@ -8,9 +8,9 @@ from math import inf
 from typing import Final
 
 from actorkit._util.tasks import Tasks
-from actorkit.call_context import detached
 from actorkit.errors import CallError, JournalError, JournalFailed
 from actorkit.logs import get_logger
+from actorkit.persistence.call_context import detached
 from actorkit.workers.monitor import SYNC_S
 from actorkit.workers.placements import Placements
 from actorkit.workers.slots import Slots

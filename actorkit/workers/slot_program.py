@@ -18,8 +18,8 @@ from functools import partial
 from typing import Any, Final
 
 from actorkit import logs
-from actorkit._util.clock import Clock, SystemClock
 from actorkit._util.forks import this_process
+from actorkit.clock import Clock, SystemClock
 from actorkit.errors import ConfigurationError
 from actorkit.workers import slot_messages as messages
 from actorkit.workers.leftovers import WatchedExecutor, has_new_threads, has_programs

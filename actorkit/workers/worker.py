@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol, Self, cast
 
 from actorkit._util.life_cycle import LifeCycle, despite_cancellation
-from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.call_context import detached
 from actorkit.workers.slot_settings import SlotSettings, check_count, check_seconds
 from actorkit.workflow.model.queueing import check_name
 

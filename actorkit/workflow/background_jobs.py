@@ -16,15 +16,15 @@ from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.checks import already_checked
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.exchange import exchanged
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.introspection import signature_of
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
-from actorkit.serialization.checks import already_checked
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.exchange import exchanged
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.beginnings import Beginning

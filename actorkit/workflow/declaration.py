@@ -23,16 +23,16 @@ from typing import (
 
 from msgspec.inspect import AnyType, Metadata, UnionType
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding, check_size
+from actorkit._base.serialization.given import given_of
+from actorkit._base.serialization.marks import PREFIX, marked_arguments, stored_arguments
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.models import all_parts
+from actorkit._base.serialization.signatures import Signature
 from actorkit._util.introspection import visible_names
 from actorkit.errors import DeclarationError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
-from actorkit.serialization.encoding import Encoding, check_size
-from actorkit.serialization.given import given_of
-from actorkit.serialization.marks import PREFIX, marked_arguments, stored_arguments
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import all_parts
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.function.execution import current_execution
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower

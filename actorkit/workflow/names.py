@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, cast
 
-from actorkit import program
+from actorkit._base import program
+from actorkit._base.serialization.checks import already_checked
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
-from actorkit.serialization.checks import already_checked
 from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.storage.calls import run_entity

@@ -14,15 +14,15 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from actorkit._base.serialization.checks import already_checked
+from actorkit._base.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
+from actorkit._base.serialization.exchange import exchanged_encoding
+from actorkit._base.serialization.given import given_of
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import InvalidValue
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.checks import already_checked
-from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
-from actorkit.serialization.exchange import exchanged_encoding
-from actorkit.serialization.given import given_of
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.queueing import with_resets

@@ -26,15 +26,15 @@ from typing import (
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.exchange import exchanged_encoding
+from actorkit._base.serialization.values import canonical
+from actorkit._base.serialization.varying_defaults import earlier_defaults
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.exchange import exchanged_encoding
-from actorkit.serialization.values import canonical
-from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
 from actorkit.workflow.attempt.dropped_calls import tracked, tracks_calls
 from actorkit.workflow.attempt.retries import Retry

@@ -13,8 +13,8 @@ import structlog
 from aiohttp import web
 
 import actorkit
-from actorkit._util.clock import SystemRandomness
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
+from actorkit.clock import SystemRandomness
 from actorkit.remoting import AiohttpTransport, Peer, Remoting
 
 SECRET = "a secret of the benchmarks, long enough"

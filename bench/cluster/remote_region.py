@@ -23,7 +23,7 @@ from aiohttp import web
 
 import actorkit
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from bench.cluster.remote_ask import ARGUMENTS, websocket_to
 from bench.cluster.remote_echo import echoes
 from bench.measure import interleaved, result, scratch

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import actorkit
-from actorkit._util.clock import SystemClock, SystemRandomness
 from actorkit.actor import Actor, ActorRuntime
+from actorkit.clock import SystemClock, SystemRandomness
 
 ASKERS = 1_000
 ACTORS = 100

@@ -23,7 +23,7 @@ from typing import Any, cast
 
 import actorkit
 from actorkit import ActorSystem, CallError
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import KeptStore

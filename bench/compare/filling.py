@@ -8,7 +8,7 @@ from collections import Counter
 import asyncpg
 
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.persistence.records import decode_metadata
 from bench.compare.programs.actorkit_commands import Stock

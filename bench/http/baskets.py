@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from bench.compare.environments import ROOT
 from bench.compare.peers import interpreter
 from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S

@@ -12,7 +12,7 @@ import statistics
 import time
 from typing import Any
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import ShardStatus
 from actorkit.journal.urls import journal_from_url
 from bench.http.servers import CONNECTIONS, free_port, load, post, process

@@ -24,7 +24,7 @@ from typing import Any
 import aiohttp
 
 import actorkit
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.urls import journal_from_url
 from bench.http.servers import START_MAX_S, free_port, post, serves
 from bench.measure import scratch

@@ -21,7 +21,7 @@ import click
 import msgspec
 
 import actorkit
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.urls import journal_from_url
 from bench.http.sale_client import Backend, Balancer
 from bench.http.sale_cluster import NEXT_RELEASE, RELEASE, WITHOUT_VIEWS, Node, create_pools, distant, prepare_for_nodes

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from bench.http.sale_client import BROKEN, REFUSED, Answer, Backend, Balancer, get, post
 from bench.http.sale_pools import FIRST_NIGHT, HOT, NIGHTS, PROBE_POOLS, SHARDS, Ledger, Write, for_each
 from examples.capacity_service.http.requests import ITEMS_MAX

@@ -23,8 +23,8 @@ import msgspec
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, field, logs, workflow
-from actorkit.console.rendering import url
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit._node.console.rendering import url
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.operations.access import read_token
 from actorkit.persistence.records import Metadata, encode_metadata

@@ -20,8 +20,8 @@ import click
 
 import actorkit
 from actorkit import ActorSystem
+from actorkit._base.ids import shard_of
 from actorkit.errors import CallError
-from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.logs import configure
 from bench.pools import Counter

@@ -21,7 +21,7 @@ import click
 
 import actorkit
 from actorkit import ActorSystem, logs
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.protocols import Append, Appended, NewEvent
 from actorkit.journal.sqlite import SqliteJournal

@@ -21,7 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 import actorkit
 from actorkit import ActorSystem
-from actorkit._postgres.driver import asyncpg
+from actorkit._base.postgres.driver import asyncpg
 from actorkit.projection import Cause, Projection, Projections, Table, key, on
 from bench.measure import interleaved, result
 from bench.tables.tables import Reserved, Stock

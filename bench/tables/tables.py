@@ -21,7 +21,7 @@ import sqlalchemy as sa
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Acquired, Append, Appended, NewEvent
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of

@@ -13,8 +13,8 @@ from typing import Any, cast
 
 import msgspec
 
-from actorkit._util.clock import SystemClock, SystemRandomness
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit.clock import SystemClock, SystemRandomness
 from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of

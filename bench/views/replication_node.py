@@ -12,7 +12,7 @@ import msgspec
 
 import actorkit
 from actorkit import ActorSystem, CallError
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from bench.processes import Lags, do_as_told, log_errors_only, percentiles
 from bench.views.network import rss_bytes
 from bench.views.shown import Shown, pools_of

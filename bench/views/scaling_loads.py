@@ -22,8 +22,8 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit import logs
-from actorkit._util.clock import SystemClock
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit.clock import SystemClock
 from actorkit.persistence import published
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters

@@ -12,7 +12,7 @@ from typing import Any
 
 import actorkit
 from actorkit import ActorSystem, Run, workflow
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Acquired, Append, Appended, NewEvent, Reminder, RunNote
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of

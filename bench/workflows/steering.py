@@ -15,7 +15,7 @@ import structlog
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Request, Run, State, applies, command, step, workflow
-from actorkit.config import SystemSettings
+from actorkit._node.config import SystemSettings
 from actorkit.workflow.settings import WorkflowSettings
 from bench.measure import interleaved, result, scratch
 from tests.support.postgres import running_server

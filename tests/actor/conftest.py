@@ -12,8 +12,8 @@ import structlog
 import uvloop
 
 from actorkit import logs
-from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRuntime
+from actorkit.clock import SystemClock
 from tests.support.loops import VirtualLoop
 from tests.support.selection import folder_marks
 

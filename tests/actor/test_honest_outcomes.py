@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, Directive, SupervisionStrategy, by_type
+from actorkit.clock import SystemClock
 from actorkit.errors import ActorkitError, HandlerFailed, OutcomeUnknown, Overloaded, Rejected, Unavailable
 
 from .conftest import EvenRandomness

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from actorkit._util.clock import SystemClock
+from actorkit._base.ids import ActorPath
 from actorkit._util.deadlines import Deadlines
 from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, DeadLetters, Reason
 from actorkit.actor.mailbox import Mailbox
+from actorkit.clock import SystemClock
 from actorkit.errors import ActorStopped, ConfigurationError, Overloaded, Unavailable
-from actorkit.ids import ActorPath
 
 from .conftest import EvenRandomness, Recorder
 

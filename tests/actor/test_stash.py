@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRuntime, ActorSettings, Reason, Signal, StashFull
+from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, Unavailable
 
 from .conftest import EvenRandomness

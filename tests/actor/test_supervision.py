@@ -7,9 +7,9 @@ from typing import Any, ClassVar
 
 import pytest
 
-from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, Directive, SupervisionStrategy, by_type
 from actorkit.actor.supervision import RestartHistory, supervise
+from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, Unavailable
 
 from .conftest import EvenRandomness

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from actorkit._util.clock import SystemClock
 from actorkit.actor import ActorRuntime, ActorSettings, Timers
+from actorkit.clock import SystemClock
 from actorkit.errors import Overloaded
 
 from .conftest import EvenRandomness, Recorder

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from actorkit import logs
-from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRuntime, ActorSettings
+from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, OutcomeUnknown, Rejected, Unavailable
 
 from .conftest import EvenRandomness, Recorder

@@ -18,11 +18,11 @@ import pytest
 import yaml
 
 from actorkit import ActorSystem
-from actorkit.console.rendering import url
+from actorkit._node.console.rendering import url
 from tests.alerts.compose import NODES
 from tests.alerts.prometheus import DEPLOY
-from tests.console.bank import ConAccount
-from tests.console.visitor import Visitor
+from tests.node.console.bank import ConAccount
+from tests.node.console.visitor import Visitor
 from tests.partitions.operated import id_in
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import block_until, until

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 from click.testing import CliRunner
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
-from actorkit._util.clock import SystemClock
 from actorkit.cli.main import main
+from actorkit.clock import SystemClock
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.removal import Removal, gaps_of
 from actorkit.journal.urls import journal_from_url

@@ -361,7 +361,7 @@ async def test_a_role_that_owns_nothing_reads_the_archive_after_an_upgrade(postg
     url = f"{postgres.url}&schema={schema}"
     with monkeypatch.context() as earlier:
         earlier.setattr("actorkit.journal.postgres.setup.REVISIONS", REVISIONS[:1])
-        earlier.setattr("actorkit.assembly.lock_out_older_releases", AsyncMock())
+        earlier.setattr("actorkit._node.assembly.lock_out_older_releases", AsyncMock())
         await fill_last_year(url)
     async with asking(postgres, schema) as owner:
         await owner.execute(f"""CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA {schema} TO {role};

@@ -11,7 +11,7 @@ from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.persistence.settings import PersistenceSettings
 from tests.archive.kit import SHARDS, ArchiveJar, archive_until, in_database, opened
 from tests.persistence.kit import sent
-from tests.retention.kit import MovableClock
+from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.compiled]

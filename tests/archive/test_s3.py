@@ -16,8 +16,8 @@ import pytest
 from obstore.store import S3Store
 
 from actorkit import ActorSystem
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalCorrupt, JournalUnavailable
-from actorkit.ids import shard_of
 from tests.archive.kit import JAR, SHARDS, ArchiveJar, actorkit, archive, everything, fill_last_year, opened, remove
 from tests.processes.ports import free_port
 from tests.support.programs import directory_of

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from tests.console.kit import LAYOUT_FAULTS, PATIENCE_S, PROJECT, chromium
+from tests.node.console.kit import LAYOUT_FAULTS, PATIENCE_S, PROJECT, chromium
 from tests.processes.ports import free_port
 from tests.support.waiting import until
 

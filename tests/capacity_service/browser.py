@@ -1,6 +1,6 @@
 """Opens the service's page in Chromium, and stands in for its network."""
 
-from tests.console.kit import PATIENCE_S
+from tests.node.console.kit import PATIENCE_S
 
 LAPTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 720}

@@ -14,7 +14,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Rejected
-from actorkit._util.clock import SystemClock
+from actorkit.clock import SystemClock
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.testing import ActorSystems, SimulatedClusters, given
 from actorkit.testing.checkers import read_contents

@@ -10,8 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from actorkit._base.ids import shard_of
 from actorkit.cluster import NodeId
-from actorkit.ids import shard_of
 from bench.http.sale_client import Backend, Balancer, post
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.hints import OwnerHints, node_token

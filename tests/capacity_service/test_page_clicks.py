@@ -9,7 +9,7 @@ from playwright.async_api import expect
 from tests.capacity_service.browser import LAPTOP, LOSE_REPLIES, PHONE, TOKEN, centre, click, open_page, press, reserved
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
-from tests.console.kit import LAYOUT_FAULTS, chromium
+from tests.node.console.kit import LAYOUT_FAULTS, chromium
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

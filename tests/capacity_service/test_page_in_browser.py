@@ -17,7 +17,7 @@ from tests.capacity_service.browser import INSTRUMENTS, LAPTOP, LOSE_REPLIES, PH
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
-from tests.console.kit import LAYOUT_FAULTS, PATIENCE_S, chromium, screenshots
+from tests.node.console.kit import LAYOUT_FAULTS, PATIENCE_S, chromium, screenshots
 from tests.support.haproxy import haproxy, reserved_port
 from tests.support.waiting import until
 

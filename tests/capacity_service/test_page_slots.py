@@ -7,7 +7,7 @@ from playwright.async_api import expect
 
 from tests.capacity_service.browser import LAPTOP, PHONE, click, open_page, press
 from tests.capacity_service.service import serving, settings
-from tests.console.kit import LAYOUT_FAULTS, chromium
+from tests.node.console.kit import LAYOUT_FAULTS, chromium
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import aiohttp
 import pytest
 
-from tests.console.kit import LAYOUT_FAULTS, PATIENCE_S, PROJECT, chromium
+from tests.node.console.kit import LAYOUT_FAULTS, PATIENCE_S, PROJECT, chromium
 from tests.processes.ports import free_port
 from tests.support.waiting import until
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
+from actorkit._base.ids import shard_of
 from actorkit.errors import OutcomeUnknown
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Recorded, ShardStatus, StoredSnapshot
 from actorkit.persistence.declaration import entity_type_of

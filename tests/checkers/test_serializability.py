@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from actorkit import Rejected
+from actorkit._base.ids import shard_of
 from actorkit.errors import HandlerFailed, IdempotencyKeyReused, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Gap, Promise, Recorded, ShardStatus
 from actorkit.persistence.records import encode_outcome, encode_rejection, with_transaction

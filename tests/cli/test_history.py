@@ -9,11 +9,11 @@ import pytest
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, StateActor, applies, command, field
-from actorkit.console.rendering import url
+from actorkit._node.admin import fields, rejections
+from actorkit._node.console.rendering import url
 from actorkit.operations.access import operator_token
-from actorkit.queries import fields, rejections
 from tests.cli import kit
-from tests.console.visitor import Visitor
+from tests.node.console.visitor import Visitor
 
 
 class Spent(Event, name="history-spent"):

@@ -16,8 +16,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, logs
+from actorkit._node.admin.changes import changes
 from actorkit._util.terminal import printable, printable_json
-from actorkit.queries.changes import changes
 from tests.cli.kit import command as actorkit
 from tests.support.waiting import until
 

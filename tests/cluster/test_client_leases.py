@@ -1,8 +1,8 @@
 """``actorkit worker`` and other clients have the default settings, also in a cluster with longer leases."""
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from tests.cluster.village import now
 

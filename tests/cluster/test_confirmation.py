@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit._util.clock import SystemRandomness
+from actorkit._base.ids import NodeId
+from actorkit.clock import SystemRandomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.cluster.tasks import ClusterTask
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from tests.persistence.kit import LoopClock
 from tests.support.waiting import spin_until

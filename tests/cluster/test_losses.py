@@ -2,11 +2,11 @@
 
 import msgspec
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.losses import LOSSES, Loss, Losses, merged, publish
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.ids import NodeId
 from actorkit.journal.records import Presence
 
 

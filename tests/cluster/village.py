@@ -12,10 +12,10 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.membership import Heartbeat, Membership
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 
 SETTINGS = ClusterSettings()

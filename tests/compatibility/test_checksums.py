@@ -15,7 +15,7 @@ PROGRAM = """
 import asyncio, sys
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.config import SystemSettings
+from actorkit._node.config import SystemSettings
 
 class Added(Event):
     pass

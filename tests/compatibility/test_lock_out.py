@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem
+from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventMismatch
-from actorkit.ids import NodeId
 from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of

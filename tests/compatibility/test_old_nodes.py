@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, State, Unavailable, applies, command, query
+from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.ids import NodeId
 from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres.connections import Unstorable

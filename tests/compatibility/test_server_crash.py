@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem
-from actorkit._postgres.succession import EPOCH_STEP
+from actorkit._base.postgres.succession import EPOCH_STEP
 from tests.compatibility import shared_tills
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old, id_on, shows

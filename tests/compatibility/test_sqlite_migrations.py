@@ -15,12 +15,12 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
+from actorkit._base.serialization.signatures import Signature
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal, migrations
 from actorkit.persistence.records import decode_outcome
-from actorkit.serialization.signatures import Signature
 from tests.compatibility.history import PROJECT, unpack_data
 
 pytestmark = pytest.mark.thorough

@@ -16,14 +16,14 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, Unavailable, applies, command, query
-from actorkit._util.clock import SystemClock
-from actorkit.ids import NO_TRACE
+from actorkit._base.ids import NO_TRACE
+from actorkit.clock import SystemClock
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Append, Appended, Promise
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.kit import OWNER, take_shards
 from actorkit.testing.contract.promises import pending
-from actorkit.transactions.convoy import CONVOY_SIGNATURE, ConvoyHop, Member
+from actorkit.transactions.convoy import CONVOY_SIGNATURE, ConvoyHop, ConvoyMember
 from actorkit.transactions.hop_handlers import HOPS
 from actorkit.transactions.hops import HOP_SIGNATURE, Fate, Hop, Request, Stop, Verdict
 from actorkit.transactions.promises import all_promised, committed, convoy_body, encode_draft
@@ -131,7 +131,7 @@ def test_the_messages_and_the_record_have_the_recorded_bytes():
 
 
 def test_a_convoy_and_its_records_have_these_fields():
-    member = Member("tx:1", "key", 2, NO_TRACE, HOP, expects_rejection=True, kept=3, left="alone")
+    member = ConvoyMember("tx:1", "key", 2, NO_TRACE, HOP, expects_rejection=True, kept=3, left="alone")
     convoy = ConvoyHop((), members=(member,), numbers=((4,),), crossings=5, patience_s=6.0, state_actors=("safe/a",))
     sent = msgspec.msgpack.decode(CONVOY_SIGNATURE.encode((convoy,)))
     trace, hop = msgspec.msgpack.decode(msgspec.msgpack.encode((NO_TRACE, HOP)))

@@ -41,14 +41,14 @@ from actorkit import (
     published,
     query,
 )
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.plain import Walk
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
 from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.plain import Walk
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import given
 from tests.compatibility.inventory import PUBLIC_MODULES

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from actorkit import ShardedActor, State, StateActor, command, query
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.testing import ActorSystems
 from actorkit.testing.simulation.store import StoreConnection
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes

@@ -192,7 +192,7 @@ def test_a_large_snapshot_is_made_and_read_in_slices_that_do_not_grow(monkeypatc
     monkeypatch.setattr("actorkit.persistence.recovering.slices._SLICE_PARTS", 200)
     monkeypatch.setattr("actorkit.persistence.recovering.snapshots._LARGE_PARTS", 500)
     # The count is per turn, and virtual time stands still while the test spins. So a pause lasts one turn.
-    monkeypatch.setattr("actorkit.load.background.give_way", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("actorkit.persistence.overload.background.give_way", lambda *_: asyncio.sleep(0))
     assert 0 < most_bookings_made_in_one_turn(10 * N) <= 2 * most_bookings_made_in_one_turn(N)
 
 

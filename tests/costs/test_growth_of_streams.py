@@ -36,7 +36,7 @@ async def calls_per_stream(system, count):
         hung_up.set()
         await asyncio.gather(*streams)
     # Two pages, and the empty answer of each stream.
-    assert calls["actorkit.serialization.public_json.encode"] == 2 + count
+    assert calls["actorkit._base.serialization.public_json.encode"] == 2 + count
     assert not api._streams._by_user
     await until(lambda: not api._routes["cart", "rows"]._events)
     return sum(calls.values()) / count

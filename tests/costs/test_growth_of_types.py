@@ -20,7 +20,13 @@ pytestmark = pytest.mark.slow
 
 CALLS_IN_A_TURN_MAX = 30_000
 """A call and its share of the work in C take up to about 3 µs, so these take under 0.1 s."""
-READING = ("ast", "dis", "linecache", "actorkit.analysis.statements", "actorkit.analysis.read_values")
+READING = (
+    "ast",
+    "dis",
+    "linecache",
+    "actorkit.persistence.user_code.statements",
+    "actorkit.persistence.user_code.read_values",
+)
 
 
 @pytest.mark.heavy

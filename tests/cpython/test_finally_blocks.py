@@ -3,7 +3,7 @@
 import types
 from contextlib import asynccontextmanager, suppress
 
-from actorkit.analysis.bytecode import cleanup_lines, conditions_in
+from actorkit.persistence.user_code.bytecode import cleanup_lines, conditions_in
 from actorkit.workflow.function.finally_blocks import in_finally
 
 

@@ -5,8 +5,8 @@ import traceback
 import pytest
 
 from actorkit import State, field
-from actorkit.analysis.purity import changes_implicitly
 from actorkit.persistence.recovering.undo_log import UndoLog
+from actorkit.persistence.user_code.purity import changes_implicitly
 
 
 class Base(State):

@@ -11,13 +11,13 @@ import pydantic
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, PositiveInt, create_model
 
+from actorkit._base.serialization.public_json import encode
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import DeclarationError
 from actorkit.http import ApiSettings
 from actorkit.http.inputs import Arguments, Parameter, read_query
 from actorkit.http.schemas import Schemas
 from actorkit.problems import Problem
-from actorkit.serialization.public_json import encode
-from actorkit.serialization.signatures import Signature
 
 pytestmark = pytest.mark.thorough
 

@@ -10,8 +10,8 @@ from aiohttp import web
 
 from actorkit import ActorSystem, ShardedActor, query
 from actorkit.http import Allow, Api, ApiSettings
-from tests.console.kit import chromium
 from tests.docs.pages import text_of
+from tests.node.console.kit import chromium
 from tests.support.crowds import Order, Placed
 from tests.support.nginx import nginx
 from tests.support.waiting import until

@@ -13,12 +13,12 @@ from aiohttp.test_utils import TestClient as HttpClient
 from aiohttp.test_utils import TestServer as HttpServer
 
 from actorkit import Event, PersistentActor, State, applies, by, by_range, command, published
+from actorkit._base.ids import PersistenceId
+from actorkit._base.write_tokens import JOINED_MAX, Scope, token_of
 from actorkit.errors import ConfigurationError
 from actorkit.http import Allow, Api
 from actorkit.http.token_cookie import WriteTokenCookie, request_token
-from actorkit.ids import PersistenceId
 from actorkit.readmodel import View
-from actorkit.write_tokens import JOINED_MAX, Scope, token_of
 from tests.http.servers import client_of, problem, uvicorn_of
 
 

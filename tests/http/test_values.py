@@ -18,9 +18,9 @@ from pydantic import BaseModel, Field, PlainSerializer, computed_field, field_se
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, PersistentActor, Rejected, by, by_each, by_range, command, published, query
+from actorkit._base.serialization.public_json import encode
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
-from actorkit.serialization.public_json import encode
 from tests.http.servers import ids, problem
 from tests.http.shop import Cart, Items, Put
 

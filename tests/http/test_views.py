@@ -10,10 +10,10 @@ import httpx
 import pytest
 
 from actorkit import ActorSystem, Presence, View, by, writes
+from actorkit._base.ids import PersistenceId
+from actorkit._base.write_tokens import token_of
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
-from actorkit.ids import PersistenceId
 from actorkit.readmodel import Query, before, one_of
-from actorkit.write_tokens import token_of
 from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
 from tests.http.shop import Cart, Row, shop_api
 from tests.support.waiting import PATIENCE_S, until

@@ -18,7 +18,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.activating.activation import SHORT_EVENTS
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.retention.trimming import Trimmer
+from actorkit.sharding.retention.trimming import Trimmer
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.tills import Till, fill
 from tests.replication.kit import cli

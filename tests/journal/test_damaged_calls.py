@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, query
-from actorkit.queries.messages import rejected_messages
+from actorkit._node.admin.messages import rejected_messages
 from tests.replication.kit import cli
-from tests.retention.kit import MovableClock
+from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio

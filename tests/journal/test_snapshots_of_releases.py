@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from actorkit import State
-from actorkit.assembly import store_for
+from actorkit._node.assembly import store_for
 from actorkit.persistence.recovering.snapshots import encode_snapshot
 
 

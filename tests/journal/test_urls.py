@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from actorkit.erasure.database import database_at
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite_paths import meant_file
 from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.erasure.database import database_at
 
 
 def test_memory() -> None:

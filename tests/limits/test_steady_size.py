@@ -12,8 +12,8 @@ from actorkit.limits import read_limit
 from actorkit.limits.entity import LimitEntity
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use  # noqa: F401
-from tests.retention.conftest import journal  # noqa: F401
-from tests.retention.kit import MovableClock, faults_of
+from tests.sharding.retention.conftest import journal  # noqa: F401
+from tests.sharding.retention.kit import MovableClock, faults_of
 from tests.workflow.kit import restarted
 
 pytestmark = pytest.mark.thorough

@@ -4,7 +4,8 @@ import gc
 
 import pytest
 
-from actorkit import ActorSystem, PersistentActor, Run, SystemSettings, program, workflow
+from actorkit import ActorSystem, PersistentActor, Run, SystemSettings, workflow
+from actorkit._base import program
 from actorkit.cluster import ClusterSettings
 from tests.support import entity_classes
 from tests.support.entity_classes import module_of

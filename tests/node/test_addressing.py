@@ -3,7 +3,7 @@
 import pytest
 
 from actorkit import Event, HandlerFailed, PersistentActor, Run, State, applies, command, workflow
-from actorkit.client import Client
+from actorkit._node.client import Client
 
 REMEDY = r"'Cart'.*get\(Cart, id\).*@workflow"
 

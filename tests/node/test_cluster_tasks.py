@@ -9,10 +9,10 @@ import pytest
 from redis import Redis
 
 from actorkit import ActorSystem
-from actorkit.console.rendering import url
+from actorkit._node.console.rendering import url
 from tests.cli.processes import ACTORKIT, finished, started
-from tests.console.visitor import Visitor
 from tests.docs.pages import save_files
+from tests.node.console.visitor import Visitor
 from tests.support.redis_server import redis_server
 from tests.support.waiting import block_until, until
 

@@ -15,7 +15,7 @@ from actorkit.cli.main import COMMANDS, main
 
 PROJECT = Path(__file__).parents[2]
 SLOW = {"aiohttp", "aiosqlite", "asyncpg", "jinja2", "prometheus_client", "pycrdt", "rich", "sqlalchemy", "structlog"}
-RUNTIME = {"actorkit.assembly", "actorkit.sharding.region", "actorkit.workflow.runner.host"}
+RUNTIME = {"actorkit._node.assembly", "actorkit.sharding.region", "actorkit.workflow.runner.host"}
 
 DECLARE_AND_ASK_FOR_HELP = """
 import json, sys
@@ -114,7 +114,7 @@ def modules_printed_by(program, directory, *arguments):
 
 def test_declaring_an_entity_and_showing_the_help_load_no_runtime(tmp_path):
     loaded = modules_printed_by(DECLARE_AND_ASK_FOR_HELP, tmp_path)
-    assert "actorkit.node" in loaded
+    assert "actorkit._node.system" in loaded
     assert loaded & (SLOW | RUNTIME) == set()
 
 
@@ -125,7 +125,7 @@ def test_the_command_describes_itself_without_loading_the_api(option):
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     loaded = set(done.stderr.split())
     assert "actorkit.cli.main" in loaded
-    assert loaded & {"actorkit.node", "asyncio"} == set()
+    assert loaded & {"actorkit._node.system", "asyncio"} == set()
     assert done.stdout.split() == CliRunner().invoke(main, [option], prog_name="actorkit").output.split()
 
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from actorkit import ActorSystem, Run, Worker, Workers, step, workflow
-from actorkit.erasure import Vault
 from actorkit.errors import ConfigurationError, VaultError
+from actorkit.persistence.erasure import Vault
 from actorkit.projection import Projections
 from tests.support.waiting import until
 

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from actorkit import logs
-from actorkit._util.log_writer import LogWriter
+from actorkit.log_writer import LogWriter
 
 
 @pytest.mark.verifies("the reader of the node's log output stalls or exits")

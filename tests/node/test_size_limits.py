@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from actorkit import ActorSystem, PersistentActor, Rejected, SystemSettings, command, published, query
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.errors import ConfigurationError, HandlerFailed, Overloaded
-from actorkit.ids import shard_of
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.remoting.settings import RemotingSettings
-from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.wire.frames import WireSettings
 from tests.node.purses import two
 from tests.persistence.actors import AccountState, Noted

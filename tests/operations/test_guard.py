@@ -5,9 +5,9 @@ import re
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.console.pages import ROUTES
+from actorkit._node.console.pages import ROUTES
 from actorkit.operations import port
-from tests.console.kit import process
+from tests.node.console.kit import process
 from tests.operations.notes import PRIVATE, Note, ask, node
 
 pytestmark = pytest.mark.thorough

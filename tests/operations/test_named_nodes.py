@@ -10,13 +10,13 @@ from urllib.parse import quote
 import pytest
 from click.testing import CliRunner
 
+from actorkit._node.admin.cluster import ClusterActivity, drain_node
+from actorkit._node.console.rendering import url
 from actorkit.cli.main import main
-from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.operations import members_of, port
 from actorkit.operations.activity import SAMPLE_S, ActivityRecorder, Sample
-from actorkit.queries.cluster import ClusterActivity, drain_node
-from tests.console.visitor import Visitor
+from tests.node.console.visitor import Visitor
 from tests.operations.notes import ask, node
 from tests.support.waiting import until
 

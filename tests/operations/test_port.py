@@ -18,7 +18,7 @@ import uvloop
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import ConfigurationError
 from actorkit.operations.access import is_foreign_page, is_token, operator_token
-from tests.console.visitor import bearer
+from tests.node.console.visitor import bearer
 
 
 class Grown(Event):

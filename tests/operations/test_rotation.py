@@ -3,11 +3,11 @@
 import pytest
 
 from actorkit import ActorSystem
+from actorkit._node.admin.ports import ask_node, operations_session
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.parts import parts_of
 from actorkit.operations import guard
 from actorkit.operations.members import members_of
-from actorkit.queries.ports import ask_node, operations_session
 from tests.operations.notes import ask, node
 from tests.replication.kit import cli
 from tests.support.tiers import slow

@@ -8,7 +8,7 @@ from itertools import count
 from aiohttp import web
 
 from actorkit import Event, PersistentActor, State, applies, command, query
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from examples.wallet import http
 from examples.wallet.domain import Wallet
 

@@ -2,10 +2,10 @@
 
 import actorkit
 from actorkit import atomically
-from actorkit.console.rendering import url
-from actorkit.queries.messages import rejected_messages
-from tests.console.bank import ConAccount, con_queue
-from tests.console.kit import reaches
+from actorkit._node.admin.messages import rejected_messages
+from actorkit._node.console.rendering import url
+from tests.node.console.bank import ConAccount, con_queue
+from tests.node.console.kit import reaches
 from tests.partitions.operated import id_in
 from tests.support.waiting import until
 

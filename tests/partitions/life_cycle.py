@@ -5,8 +5,8 @@ import subprocess
 from contextlib import asynccontextmanager, suppress
 
 from actorkit import Event, PersistentActor, State, applies, command, query
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalError
-from actorkit.ids import shard_of
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.records import ANY, Append, Appended, Conflict
 from tests.cli import kit

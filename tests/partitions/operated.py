@@ -3,8 +3,8 @@
 import asyncio
 from itertools import count
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore

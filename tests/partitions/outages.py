@@ -7,7 +7,7 @@ from itertools import count, islice
 import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command, published, query
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from tests.partitions.operated import SHARDS
 
 faults = pytest.mark.parametrize("fault", ["down", "frozen"])

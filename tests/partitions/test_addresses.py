@@ -2,7 +2,7 @@
 
 import pytest
 
-from actorkit._postgres.address import parse_address
+from actorkit._base.postgres.address import parse_address
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.partitions.addresses import resolve, stored_url
 

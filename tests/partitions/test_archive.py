@@ -16,8 +16,8 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from tests.replication.kit import cli
 from tests.replication.pair import sql
-from tests.retention.kit import MovableClock, Notebook, faults_of
-from tests.retention.shop import chore, opened
+from tests.sharding.retention.kit import MovableClock, Notebook, faults_of
+from tests.sharding.retention.shop import chore, opened
 from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 
 pytestmark = pytest.mark.slow

@@ -7,11 +7,11 @@ from contextlib import AsyncExitStack
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.console.rendering import url
+from actorkit._node.console.rendering import url
 from tests.alerts.compose import answer
 from tests.cli.kit import command
-from tests.console.bank import SCHEDULES, ConAccount, con_queue
-from tests.console.kit import PROJECT, process
+from tests.node.console.bank import SCHEDULES, ConAccount, con_queue
+from tests.node.console.kit import PROJECT, process
 from tests.partitions.filled import ANN, BANNER, BOB, PAGES, RUNS, fill
 from tests.partitions.operated import SHARDS
 from tests.support.partitions import create_journal, schema_urls
@@ -82,7 +82,7 @@ async def test_listings_show_the_rest_and_fail_and_bulk_actions_do_nothing(journ
     for line in f"history con-account/{BOB}", "messages drop --all", "runs --phase waiting cancel":
         result = await run(line, 1)
         assert (result.stdout, "Partition 1" in result.stderr) == ("", True), line
-    assert "Partition 1" in (await run(f"diff --before {PROJECT} --app tests.console.bank", 2)).stderr
+    assert "Partition 1" in (await run(f"diff --before {PROJECT} --app tests.node.console.bank", 2)).stderr
 
     assert "after 1 of 2" in (await run(f"messages drop {letters[1]['id']} {letters[0]['id']}", 1)).stderr
     async with ActorSystem(journal) as system:

@@ -9,18 +9,18 @@ import pytest
 
 import actorkit
 from actorkit import ActorSystem, atomically
-from actorkit.console import caching
-from actorkit.console.rendering import url
+from actorkit._node.admin.lineage import read_lineage
+from actorkit._node.admin.messages import resolve_rejected
+from actorkit._node.console import caching
+from actorkit._node.console.rendering import url
 from actorkit.errors import JournalUnavailable
 from actorkit.limits import list_limits
 from actorkit.projection import Projections
-from actorkit.queries.lineage import read_lineage
-from actorkit.queries.messages import resolve_rejected
 from actorkit.schedules import list_schedules
 from actorkit.workers import list_pools
-from tests.console.bank import SCHEDULES, ConAccount, ConTotals, con_queue
-from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
-from tests.console.visitor import Visitor, bearer
+from tests.node.console.bank import SCHEDULES, ConAccount, ConTotals, con_queue
+from tests.node.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
+from tests.node.console.visitor import Visitor, bearer
 from tests.partitions.filled import ANN, BANNER, BOB, PAGES, SECTIONS, fill, letters
 from tests.partitions.operated import SHARDS, journal_of
 from tests.support.waiting import until

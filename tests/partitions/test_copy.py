@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import ActorSystem
+from actorkit._base.ids import shard_of
 from actorkit.errors import CallError, ConfigurationError, JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import ANY, Appended, EventForm, Gone, Reminder, Sending, Settlement, Taken
 from actorkit.journal.urls import journal_from_url
@@ -19,8 +19,8 @@ from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.projection.hooks import Hook, follow
 from tests.replication.kit import cli
-from tests.retention.kit import Notebook, faults_of
-from tests.retention.shop import Shop, chore
+from tests.sharding.retention.kit import Notebook, faults_of
+from tests.sharding.retention.shop import Shop, chore
 from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until

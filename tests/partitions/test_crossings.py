@@ -5,8 +5,8 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.notes import DECISION, INTENT, RECEIPT
 from actorkit.journal.partitioned.partition import Partition

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import Rejected, Run, SystemSettings, Worker, Workers, atomically, step, workflow
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Unavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import IdPage
 from actorkit.testing.forwarding import ForwardingStore

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from actorkit import Cron, Limit, Rule, Run, Schedule, Worker, Workers, atomically, publish, step, workflow
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import shard_of
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.per_node import worker_links
 from actorkit.workflow.replaying.history_reads import HistoryReads

@@ -5,7 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from actorkit.ids import NO_TRACE, shard_of
+from actorkit._base.ids import NO_TRACE, shard_of
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.records import Append, Appended, NewEvent, Promise
 from actorkit.persistence.records import encode_outcome, metadata_of
@@ -14,7 +14,7 @@ from actorkit.transactions.promises import committed, completed, encode_draft
 from actorkit.transactions.records import Share, TransactionRecord
 from tests.partitions.operated import SHARDS, id_in
 from tests.replication.kit import cli
-from tests.retention.shop import opened
+from tests.sharding.retention.shop import opened
 from tests.support.partitions import create_journal, schema_urls
 from tests.transactions.ledger import run_sql
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from actorkit import ActorSystem, OutcomeUnknown, Unavailable
-from actorkit._postgres.address import parse_address
+from actorkit._base.postgres.address import parse_address
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres.partitions import moving
 from actorkit.journal.postgres.partitions.layout import Connector

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.replication.kit import cli
-from tests.retention.shop import opened
+from tests.sharding.retention.shop import opened
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import PostgresServer, running_server
 

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
-from actorkit._postgres.driver import identifier
+from actorkit._base.postgres.driver import identifier
 from actorkit.journal.postgres import standby
 from actorkit.journal.postgres.partitions import dumps, restoring
 from tests.compatibility.history import unpack_data

@@ -276,7 +276,7 @@ async def probed(partition):
 
 @pytest.mark.slow
 async def test_a_process_keeps_no_connection_to_a_partition_that_it_has_stopped_using(postgres, monkeypatch):
-    monkeypatch.setattr("actorkit._postgres.pool._TICK_S", 0.01)
+    monkeypatch.setattr("actorkit._base.postgres.pool._TICK_S", 0.01)
     urls = life_cycle.created(postgres, postgres)
     async with life_cycle.opened(urls[0], settings=PostgresSettings(idle_timeout_s=0.05)) as store:
         pool = router_of(store).partitions.all[1].store.pool

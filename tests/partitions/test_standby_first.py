@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 from msgspec.structs import replace
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalError, JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres.crossings import PostgresCrossings
 from actorkit.journal.records import Sending, Settlement

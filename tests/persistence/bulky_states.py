@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, NotRequi
 from msgspec import Meta, Struct, defstruct
 from pydantic import BaseModel, Field, HttpUrl, RootModel
 
-from actorkit.serialization.model_types import storable
+from actorkit._base.serialization.model_types import storable
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from actorkit import ActorSystem, PersistentActor, command
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Append, AppendResult, Refused
 from tests.persistence.actors import Account, AccountState, Noted, Put, Taken
 from tests.persistence.kit import Nodes, ScriptedJournal, Step

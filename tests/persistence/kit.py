@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 
 from actorkit import ActorSystem, SystemSettings
+from actorkit._base.ids import NodeId, Trace
 from actorkit.cluster.member import Member
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
-from actorkit.ids import NodeId, Trace
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, AppendResult, EventPage, StoredSnapshot
 from actorkit.journal.settings import WriterSettings

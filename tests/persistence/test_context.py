@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command
-from actorkit._util.clock import SystemRandomness
+from actorkit.clock import SystemRandomness
 from actorkit.persistence.handling.services import id_source
 from tests.persistence.kit import Nodes
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError, Overloaded
-from actorkit.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Due
 from actorkit.journal.settings import WriterSettings

@@ -23,8 +23,8 @@ from actorkit import (
     published,
     query,
 )
+from actorkit._base.serialization.plain import Walk
 from actorkit.persistence.checks import direct_changes
-from actorkit.serialization.plain import Walk
 from actorkit.testing import ActorSystems, given
 from tests.persistence.kit import ScriptedJournal, outcome
 from tests.support.waiting import until

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from actorkit import HandlerFailed, OutcomeUnknown, Unavailable
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.persistence.handling.output_gate import OutputGate
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import SHARDS, answered_after, pause, two

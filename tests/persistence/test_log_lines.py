@@ -12,8 +12,8 @@ import pytest
 import structlog
 
 from actorkit import PersistentActor, command, logs, published
+from actorkit._base.ids import Trace
 from actorkit.errors import HandlerFailed
-from actorkit.ids import Trace
 from tests.persistence.actors import AccountState, Put
 from tests.persistence.kit import Nodes, sent, turns
 

@@ -10,9 +10,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Rejected
-from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
-from actorkit.analysis.purity import may_change
-from actorkit.analysis.set_order import find_use_of_set_order, may_see_set_order
 from actorkit.persistence.checks.audit import Audit
 from actorkit.persistence.history import plain
 from actorkit.persistence.recovering.snapshots import (
@@ -21,6 +18,9 @@ from actorkit.persistence.recovering.snapshots import (
     restore_in_slices,
     restore_state,
 )
+from actorkit.persistence.user_code.hidden_values import find_hidden_value, may_hide_values
+from actorkit.persistence.user_code.purity import may_change
+from actorkit.persistence.user_code.set_order import find_use_of_set_order, may_see_set_order
 from actorkit.testing import given
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool

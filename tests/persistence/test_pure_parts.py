@@ -14,15 +14,15 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from actorkit import PersistentActor, published
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import HandlerFailed
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, RunNote
 from actorkit.persistence.activating.reconciliation import sort_answers
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.handling.output_gate import Answer
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.storage.environment import RunRow
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps

@@ -263,7 +263,7 @@ async def test_a_slow_recovery_of_nothing_leaves_no_snapshot_though_an_event_com
 
 async def put_directly(journal: Any, stream: str, name: str, version: int, payload: bytes, expected: int) -> None:
     """An event as some other program might have written it."""
-    from actorkit.ids import shard_of
+    from actorkit._base.ids import shard_of
 
     shard = shard_of(stream, journal.inner.shards)
     [epoch] = await take_over(journal.inner, shard)

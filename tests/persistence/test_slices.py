@@ -17,13 +17,13 @@ from hypothesis import strategies as st
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 from pydantic import BaseModel
 
+from actorkit._base.serialization.comparison import find_difference
+from actorkit._base.serialization.encoding import encoder_of
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.models import loaded
+from actorkit._base.serialization.values import find_alteration
 from actorkit.persistence.recovering import slices
 from actorkit.persistence.recovering.snapshots import encode_state, is_large
-from actorkit.serialization.comparison import find_difference
-from actorkit.serialization.encoding import encoder_of
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import loaded
-from actorkit.serialization.values import find_alteration
 from tests.persistence.bulky_states import (
     PLACES,
     Catalog,

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, command, field, published, query
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.recovering import recovery, snapshot_audit
 from actorkit.persistence.recovering.recovery import Recovery

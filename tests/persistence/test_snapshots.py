@@ -14,9 +14,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, SystemSettings, applies, command, field, query
+from actorkit._base.serialization.comparison import find_difference
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.serialization.comparison import find_difference
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until, until
 

@@ -20,8 +20,8 @@ from pydantic import BaseModel, ConfigDict
 from structlog.testing import capture_logs
 
 from actorkit import Event, HandlerFailed, PersistentActor, Rejected, State, applies, command, field, query
-from actorkit.analysis.purity import may_change
 from actorkit.persistence.recovering.undo_log import UndoLog
+from actorkit.persistence.user_code.purity import may_change
 from actorkit.testing import ActorSystems
 from tests.persistence.kit import outcome
 from tests.persistence.tidying import tidy

@@ -22,7 +22,7 @@ from actorkit import (
     published,
     query,
 )
-from actorkit.analysis.purity import changes_implicitly, may_change
+from actorkit.persistence.user_code.purity import changes_implicitly, may_change
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
 

@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, query
-from actorkit.analysis.ordering import fields_used_by_key
 from actorkit.persistence.recovering.snapshots import restore_state
+from actorkit.persistence.user_code.ordering import fields_used_by_key
 from actorkit.testing import ActorSystems
 from examples.capacity_service.entity import Pool
 from tests.support.waiting import until

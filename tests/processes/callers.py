@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.checkers import Recorder, read_contents

@@ -2,7 +2,7 @@
 
 from actorkit.projection import AtLeastOnce, Cause, Projections, on
 from tests.projection.boxes import ask
-from tests.retention.kit import Notebook, Noted, Sizes
+from tests.sharding.retention.kit import Notebook, Noted, Sizes
 
 
 class Hook(AtLeastOnce, name="history_hook", entities=[Notebook], everything=True):

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import actorkit
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.projection import Projections
 from tests.projection.pools import Occupancy, Pool, rows
 from tests.support.waiting import PATIENCE_S

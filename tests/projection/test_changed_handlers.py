@@ -11,6 +11,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
+from actorkit._node.admin.projections import resolve_dead_letters
 from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.database.kept import CODE, LISTS_SKIPPED, STATE
 from actorkit.projection.events import Sources
@@ -18,9 +19,8 @@ from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running import handler_code
 from actorkit.projection.running.handler_code import HandlerCode, changed_handlers
 from actorkit.projection.tools.verifying import verify_table
-from actorkit.queries.projections import resolve_dead_letters
-from tests.analysis.conftest import load  # noqa: F401 - a fixture
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+from tests.persistence.user_code.conftest import load  # noqa: F401 - a fixture
 from tests.projection.boxes import Box, Put, ask, is_soon
 from tests.projection.kit import SHOWN, cli, run
 from tests.projection.pools import Pool, Renamed, Reserved

@@ -13,6 +13,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, Sealed, State, Vault, applies, command
+from actorkit._node.admin.projections import set_paused
 from actorkit.errors import DeclarationError
 from actorkit.projection import (
     Projection,
@@ -29,7 +30,6 @@ from actorkit.projection.database.kept import STATE
 from actorkit.projection.rows import children, row_store
 from actorkit.projection.tools import verifying
 from actorkit.projection.tools.verifying import verify_table
-from actorkit.queries.projections import set_paused
 from tests.projection.boxes import ask, is_soon
 from tests.projection.carts import BROKEN, Added, Cart, Cleared, Filled, Line, Lines, Reduced, Removed, Replaced, change
 from tests.projection.kit import SHOWN, cli, run

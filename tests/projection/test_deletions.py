@@ -7,12 +7,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
+from actorkit._node.admin.projections import dead_letters, resolve_dead_letters
 from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.tools import verifying
 from actorkit.projection.tools.verifying import verify_table
-from actorkit.queries.projections import dead_letters, resolve_dead_letters
 from tests.projection.boxes import ask
-from tests.retention.kit import MovableClock, Notebook, Noted
+from tests.sharding.retention.kit import MovableClock, Notebook, Noted
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough

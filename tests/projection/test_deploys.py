@@ -9,8 +9,9 @@ import sqlalchemy as sa
 from prometheus_client import REGISTRY
 from structlog.testing import capture_logs
 
+from actorkit._base.ids import NodeId
+from actorkit._node.admin.projections import list_projections, set_paused
 from actorkit.cluster.member import Member, Status
-from actorkit.ids import NodeId
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionStopped, Table, key, on
 from actorkit.projection.database.engine import engine_of
 from actorkit.projection.database.kept import DATABASE, STATE, database_id
@@ -19,7 +20,6 @@ from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.logs.reading import ShardReader
 from actorkit.projection.running import projector
 from actorkit.projection.tools.sinks import copy_place
-from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.nodes import IDS, SHARDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until

@@ -10,11 +10,11 @@ from prometheus_client import REGISTRY
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
+from actorkit._node.admin.projections import dead_letters, list_projections
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, on
 from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.running import calls, sink
 from actorkit.projection.tools import watching
-from actorkit.queries.projections import dead_letters, list_projections
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.broker import Broker
 from tests.support.waiting import PATIENCE_S, until

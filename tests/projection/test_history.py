@@ -10,18 +10,18 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from actorkit._node.admin.projections import list_projections
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections, ProjectionStopped
 from actorkit.projection.tools.verifying import verify_table
-from actorkit.queries.projections import list_projections
 from tests.projection.hooks import Hook, follow
 from tests.replication.kit import cli
-from tests.retention.kit import Notebook, Sizes
-from tests.retention.loops import OrderedSearch
-from tests.retention.shop import Shop, chore, opened
+from tests.sharding.retention.kit import Notebook, Sizes
+from tests.sharding.retention.loops import OrderedSearch
+from tests.sharding.retention.shop import Shop, chore, opened
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough

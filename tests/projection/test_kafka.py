@@ -9,11 +9,11 @@ from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
+from actorkit._node.admin.projections import dead_letters
 from actorkit.projection import Projections, ProjectionSettings, on
 from actorkit.projection.kafka import CloudEvent, KafkaSink
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.tools.verifying_topics import verify_topic
-from actorkit.queries.projections import dead_letters
 from tests.projection.apache_kafka import PASSWORD, Kafka
 from tests.projection.boxes import Box, Other, Put
 from tests.projection.broker import numbers_by_entity

@@ -6,13 +6,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
+from actorkit._node.admin.projections import dead_letters, resolve_dead_letters
 from actorkit.errors import JournalUnavailable
 from actorkit.projection import Projections, ProjectionSettings, Table, child_key, key, on
 from actorkit.projection.tools.verifying import verify_table
-from actorkit.queries.projections import dead_letters, resolve_dead_letters
 from tests.projection.boxes import ask, is_soon
 from tests.projection.kit import cli, run
-from tests.retention.kit import MovableClock
+from tests.sharding.retention.kit import MovableClock
 
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 

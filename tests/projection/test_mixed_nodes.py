@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from prometheus_client import REGISTRY
 
 from actorkit import ActorSystem
+from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Member, Status
-from actorkit.ids import NodeId
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, on
 from actorkit.projection.logs import event_sources
 from actorkit.projection.logs.event_sources import NodeShards

@@ -7,6 +7,7 @@ import pytest
 from prometheus_client import REGISTRY
 
 from actorkit import ActorSystem
+from actorkit._node.admin.projections import dead_letters, list_projections, set_paused
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, on
 from actorkit.projection.kafka import KafkaSink
@@ -15,11 +16,10 @@ from actorkit.projection.running import gauges
 from actorkit.projection.running.gauges import Gauges
 from actorkit.projection.tools.verifying import verify_table
 from actorkit.projection.tools.verifying_topics import verify_topic
-from actorkit.queries.projections import dead_letters, list_projections, set_paused
 from tests.projection.boxes import Box, Put
 from tests.projection.broker import NOT_AUTHORIZED, NOT_ENOUGH_REPLICAS, UNKNOWN_TOPIC, Broker
 from tests.projection.kit import table
-from tests.retention.kit import MovableClock
+from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import until
 
 

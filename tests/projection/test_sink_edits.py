@@ -7,11 +7,11 @@ import sqlalchemy as sa
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit._node.admin.projections import set_paused
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, events, on
 from actorkit.projection.database.kept import STATE, listed_events
 from actorkit.projection.running import sink_events
-from actorkit.queries.projections import set_paused
 from tests.projection.boxes import Box, Other, Put
 from tests.projection.pools import Pool, Reserved
 from tests.support.waiting import PATIENCE_S, until

@@ -11,13 +11,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit._node.admin.projections import dead_letters
 from actorkit.errors import DeclarationError
 from actorkit.projection import Projections, ProjectionSettings, kafka, on
 from actorkit.projection.kafka import CloudEvent, KafkaSink
 from actorkit.projection.logs.reading import heads_of
 from actorkit.projection.running import sink as running
 from actorkit.projection.tools.verifying_topics import verify_topic
-from actorkit.queries.projections import dead_letters
 from tests.projection.boxes import Box, Put
 from tests.projection.broker import Broker
 from tests.projection.topics import CARD, SHOWN, Payment, Payments, by_name, login, put, reported

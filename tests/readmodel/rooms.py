@@ -7,7 +7,7 @@ from datetime import timedelta
 from unittest.mock import patch
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published
-from actorkit._util.clock import SystemClock
+from actorkit.clock import SystemClock
 from actorkit.readmodel.recovery.checkpoint_rows import CheckpointRows, decode_slice, stream_of
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from tests.readmodel.shop import every

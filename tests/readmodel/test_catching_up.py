@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, cast
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.readmodel.replaying.catching_up import CatchingUp, Goal
 
 

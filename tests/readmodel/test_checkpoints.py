@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from actorkit.readmodel.recovery.checkpoint_rows import CheckpointRows

@@ -11,8 +11,8 @@ from unittest.mock import patch
 import pytest
 from click.testing import CliRunner
 
-from actorkit._util.clock import SystemClock
 from actorkit.cli.journal import journal as journal_command
+from actorkit.clock import SystemClock
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool

@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem, Overloaded, PersistentActor, Presence, Unavailable, command, published
+from actorkit._node.config import SystemSettings
 from actorkit._util.loops import check_loop
-from actorkit.config import SystemSettings
 from actorkit.errors import InvalidCursor, JournalUnavailable
 from actorkit.readmodel import Query, View
 from actorkit.readmodel.replaying.journal_reader import JournalReader

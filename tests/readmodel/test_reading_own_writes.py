@@ -10,13 +10,13 @@ import pytest
 
 import actorkit
 from actorkit import CallError, OutcomeUnknown, Overloaded, Run, SystemSettings, command, published, workflow
+from actorkit._base.ids import PersistenceId, shard_of
+from actorkit._base.write_tokens import Scope, token_of
 from actorkit.errors import JournalUnavailable, Unavailable
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.replication.catalog import Catalog
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
-from actorkit.write_tokens import Scope, token_of
 from tests.partitions.lost_writes import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import IDS, Item, ItemInWords, ItemWithDouble, every, now, on, running, settled, start, stop

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from actorkit.ids import PersistenceId, shard_of
+from actorkit._base.ids import PersistenceId, shard_of
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.readmodel.replication.replicator import Replicator
 from tests.partitions.lost_writes import lose_writes

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 import actorkit
 from actorkit import OutcomeUnknown, Rejected, Run, View, command, query, step, workflow
+from actorkit._base.ids import PersistenceId, shard_of
+from actorkit._base.write_tokens import ENTITIES_MAX, JOINED_MAX, TOKEN_MAX_CHARS, Scope, current_block, token_of
 from actorkit.errors import ConfigurationError, InvalidToken
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.problems import Problem
 from actorkit.readmodel.reading.lww_map import LwwMap
-from actorkit.write_tokens import ENTITIES_MAX, JOINED_MAX, TOKEN_MAX_CHARS, Scope, current_block, token_of
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
 

@@ -15,14 +15,14 @@ from pydantic import BaseModel, create_model
 from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, downcasts, upcasts
+from actorkit._base.serialization.call_schemas import conflicts, value_schema
+from actorkit._base.serialization.exchange import OtherRelease
+from actorkit._base.serialization.marks import stored_arguments, unmarked
+from actorkit._base.serialization.signatures import Signature
+from actorkit._base.serialization.values import EXACT
 from actorkit.errors import IdempotencyKeyReused
 from actorkit.persistence.events import EventCodec
 from actorkit.persistence.records import decode_outcome, encode_outcome
-from actorkit.serialization.call_schemas import conflicts, value_schema
-from actorkit.serialization.exchange import OtherRelease
-from actorkit.serialization.marks import stored_arguments, unmarked
-from actorkit.serialization.signatures import Signature
-from actorkit.serialization.values import EXACT
 from actorkit.testing.checkers import Model
 
 pytestmark = [pytest.mark.thorough, pytest.mark.compiled]

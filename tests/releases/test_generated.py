@@ -11,15 +11,15 @@ from random import Random
 import pytest
 
 from actorkit import SystemSettings
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.exchange import Exchange
 from actorkit.errors import EventMismatch, OutcomeUnknown, Unavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.records import EventPage
 from actorkit.persistence.history import actor_with
 from actorkit.persistence.published import Published
 from actorkit.persistence.recovering.recovery import Recovery
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.replication.tables import Tables
-from actorkit.serialization.exchange import Exchange
 from actorkit.testing import Release, SimulatedClusters
 from tests.releases.catalogue import CHANGES, GROUPS, sources
 
@@ -243,7 +243,7 @@ def no_node_computes_what_an_owner_lacks(monkeypatch):
 
 
 def names_are_not_checked(monkeypatch):
-    monkeypatch.setattr("actorkit.assembly.check_interfaces", lambda *_, **__: asyncio.sleep(0))
+    monkeypatch.setattr("actorkit._node.assembly.check_interfaces", lambda *_, **__: asyncio.sleep(0))
     monkeypatch.setattr(Exchange, "check_names", lambda *_, **__: False)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 from actorkit.remoting import Connected, Disconnected, Peer, PeerEvent, Remoting, RemotingSettings
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
 from actorkit.testing.simulation import Network, Process, SeededRandomness, SimulatedLoop, stream

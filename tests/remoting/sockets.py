@@ -8,8 +8,8 @@ from typing import Any
 
 import aiohttp
 
-from actorkit._util.clock import SystemRandomness
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
+from actorkit.clock import SystemRandomness
 from actorkit.remoting import AiohttpTransport, Peer, PeerEvent, Remoting, RemotingSettings, TlsContexts
 from actorkit.remoting.aiohttp_transport import PATH
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.handshake import Challenge, Hello, Local, RefusalReason, decode, encode

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from actorkit._base.ids import NodeId
 from actorkit.errors import ConfigurationError
-from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.arbitration import Applicant, Existing, admits
 from actorkit.remoting.route import Backoff, Route, RouteInput, RouteState

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 from actorkit.remoting import Connected, Disconnected, PeerEvent, RemotingSettings, Unreachable
 from actorkit.testing.simulation import Network, SimulatedLoop, stream
 from actorkit.testing.simulation.transport import TcpSettings

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from actorkit.ids import NodeId
+from actorkit._base.ids import NodeId
 from actorkit.remoting import Connected, RemotingSettings, Unreachable
 from actorkit.remoting.aiohttp_transport import PATH
 from actorkit.remoting.association import Association, AssociationState

@@ -12,8 +12,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from actorkit import ActorSystem
+from actorkit._base.ids import shard_of
 from actorkit.errors import ConfigurationError
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ANY, Append, NewEvent, Sending
 from actorkit.journal.sqlite import SqliteJournal

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import ActorSystem, CallError, PersistentActor, atomically, command, published, query
-from actorkit._postgres.succession import Succession
+from actorkit._base.postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.connections import Connections
@@ -34,7 +34,7 @@ from tests.replication.disks import (
     take_snapshot,
 )
 from tests.replication.pair import sql
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import running_server
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.replication.pair import running_pair, sql
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.transactions.purses import Purse, balances, node
 
 pytestmark = pytest.mark.slow

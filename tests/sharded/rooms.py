@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from actorkit import ShardedActor, State, command, field, query
-from actorkit.queries.entities import find_entities
+from actorkit._node.admin.entities import find_entities
 from tests.sharded.actors import IDLE_S, hooks
 
 tokens = count()

@@ -6,9 +6,9 @@ import pytest
 
 import actorkit
 from actorkit import ActorSystem, Client, Run, Worker, Workers, dependency, inject, step, workflow
+from actorkit._base.write_tokens import Scope
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
-from actorkit.write_tokens import Scope
 from tests.http.servers import client_of, with_aiohttp
 from tests.sharded.actors import Busy, Probe, Shelf, details, hooks, life
 

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from actorkit.queries.entities import find_entities
+from actorkit._node.admin.entities import find_entities
 from actorkit.testing import Release
 from tests.docs.pages import text_of
 

@@ -10,10 +10,10 @@ import pytest
 
 import actorkit
 from actorkit import ActorSystem, CallError, Rejected, ShardedActor, State, StateActor, SystemSettings, command, query
+from actorkit._node.admin.messages import pending_calls, rejected_messages
 from actorkit.errors import ActorFailed
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.memory import MemoryJournal
-from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, hooks

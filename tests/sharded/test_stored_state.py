@@ -18,9 +18,9 @@ from actorkit import (
     command,
     query,
 )
+from actorkit._node.admin.entities import find_entities
 from actorkit.errors import ActorFailed, DeclarationError
 from actorkit.journal.memory import MemoryJournal
-from actorkit.queries.entities import find_entities
 from actorkit.sharded.settings import ShardedSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, forever, hooks

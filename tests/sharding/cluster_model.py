@@ -16,11 +16,11 @@ from typing import Any
 
 import msgspec
 
+from actorkit._base.ids import NodeId
 from actorkit.cluster.cluster import MembersChanged
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Heartbeat, Membership
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Held, Presence
 from actorkit.persistence.kinds import COMMAND

@@ -6,5 +6,5 @@ from tests.support.selection import folder_marks
 
 pytest_itemcollected = folder_marks(pytest.mark.core)
 pytest_asyncio_loop_factories = virtual_time(
-    except_in=("*sqlite*", "*process*", "test_following", "test_stuck_appends")
+    except_in=("*sqlite*", "*process*", "test_following", "test_stuck_appends", "retention/*")
 )

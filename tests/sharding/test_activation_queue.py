@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.activation_queue import ActivationQueue

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from actorkit._base.ids import PersistenceId, shard_of
 from actorkit.errors import MessageTooLarge, OutcomeUnknown, Overloaded
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.handling.stamps import Stamps

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.sharding.shard import Shard
 
 pytestmark = pytest.mark.pure

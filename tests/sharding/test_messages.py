@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from actorkit._base.ids import Trace
 from actorkit.errors import (
     ActorFailed,
     CallError,
@@ -27,7 +28,6 @@ from actorkit.errors import (
     UndecodableMessage,
     UnreadableReply,
 )
-from actorkit.ids import Trace
 from actorkit.persistence.failures import TEXT_MAX_CHARS, Failure, failure_of
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardGivenUp, ShardsOwned
 from actorkit.wire.codec import Codec

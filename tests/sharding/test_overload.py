@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import Overloaded, SystemSettings, Unavailable, atomically
+from actorkit._base.ids import shard_of
 from actorkit.cluster import ClusterSettings
 from actorkit.errors import CallError
-from actorkit.ids import shard_of
 from actorkit.remoting import RemotingSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu

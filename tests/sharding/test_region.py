@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 import pytest
 
 from actorkit import PersistentActor, command
+from actorkit._base.ids import shard_of
 from actorkit.errors import (
     CallError,
     HandlerFailed,
@@ -18,7 +19,6 @@ from actorkit.errors import (
     RecoveryFailed,
     Unavailable,
 )
-from actorkit.ids import shard_of
 from actorkit.persistence.calls import Call
 from tests.persistence.actors import Account, AccountState, Put
 from tests.persistence.kit import Nodes, take_over, turns

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from actorkit import ActorSystem, Rejected
-from actorkit._util.clock import SystemClock
+from actorkit.clock import SystemClock
 from actorkit.errors import NamespaceMismatch
 from actorkit.journal.sqlite import SqliteJournal
 from tests.persistence.actors import Account, Broke

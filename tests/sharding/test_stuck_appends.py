@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.config import SystemSettings
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit._node.config import SystemSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable, NamespaceMismatch, OutcomeUnknown, Unavailable
-from actorkit.ids import shard_of
 from actorkit.journal.protocols import Fenced
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import pause

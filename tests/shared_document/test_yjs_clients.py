@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.sharding.placement import place
 from examples.shared_document.document import Document
 from examples.shared_document.edits import EditLog

@@ -105,7 +105,7 @@ def _members_follow_nobody() -> list[Any]:
 def _members_lose_their_checks() -> list[Any]:
     as_member = _Transaction.as_member
 
-    def unchecked(*args: Any, **options: Any) -> convoy.Member:
+    def unchecked(*args: Any, **options: Any) -> convoy.ConvoyMember:
         return replace(as_member(*args, **options), expected={})
 
     return [patch.object(_Transaction, "as_member", unchecked)]

@@ -19,14 +19,14 @@ from msgspec.structs import replace
 from actorkit import Event, PersistentActor, Rejected, State, StateActor, SystemSettings, applies, command, query
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.records import Promise
-from actorkit.retention.latest_states import StateSweeper
+from actorkit.sharding.retention.latest_states import StateSweeper
 from actorkit.testing.checkers import Operation, Violation, read_contents
 from actorkit.testing.checkers.commits import Commits
 from actorkit.testing.clusters import SimulatedClient
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, World, stream
 from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions import convoy_participant
-from actorkit.transactions.convoy import Member
+from actorkit.transactions.convoy import ConvoyMember
 from actorkit.transactions.hops import Fate
 from actorkit.transactions.promises import PromiseKeeper, all_promised
 from actorkit.transactions.shares import transaction_id
@@ -202,7 +202,7 @@ class Baskets(Bank):
                 self.situations["recovered row"] += 1
             return submit(keeper, promise, epoch)
 
-        def decided(members: Sequence[Member], *args: Any) -> Sequence[Fate]:
+        def decided(members: Sequence[ConvoyMember], *args: Any) -> Sequence[Fate]:
             fates = decide(members, *args)
             self.situations.update(map(_situation_of, members, fates))
             for member, fate in zip(members, fates, strict=True):
@@ -331,7 +331,7 @@ class Baskets(Bank):
         return Leg(id, "take", (cents, random.random() < 0.5))
 
 
-def _situation_of(member: Member, fate: Fate) -> str:
+def _situation_of(member: ConvoyMember, fate: Fate) -> str:
     if fate.is_stale:
         return f"stale, {fate.what}"
     if fate.rejected is not None:

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, query
+from actorkit._base.ids import shard_of
 from actorkit.errors import CallError
-from actorkit.ids import shard_of
 from actorkit.journal.protocols import Append, NewEvent, Recorded
 from actorkit.testing.checkers import Model, Operation, Outcome, Recorder, Violation
 from actorkit.testing.simulation.clients import Client

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from actorkit import Event, PersistentActor, State, SystemSettings, applies, atomically, command
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, Node, NodeSettings, World, spend_cpu, stream
 

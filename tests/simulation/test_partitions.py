@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from actorkit import atomically
+from actorkit._base.ids import shard_of
 from actorkit.errors import CallError, JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.testing.simulation import NodeSettings, SimulatedStore, StoreSettings, World, stream
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.store import connect

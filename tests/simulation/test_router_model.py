@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Appended, Due, Gone, Sending, Settlement
 from actorkit.testing.contract.kit import SHARDS, owing, take_shards

@@ -7,7 +7,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engin
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from actorkit import ActorSystem, Rejected, Retry, Run, Workers, dependency, inject, step, workflow
-from actorkit._util.clock import SystemClock
+from actorkit.clock import SystemClock
 from actorkit.sql import AsyncTransaction, Transaction
 from tests.support.waiting import until
 

@@ -1,7 +1,7 @@
 import pytest
 
-from actorkit.retention import latest_states
-from tests.retention.conftest import database, journal  # noqa: F401
+from actorkit.sharding.retention import latest_states
+from tests.sharding.retention.conftest import database, journal  # noqa: F401
 from tests.support.selection import folder_marks
 
 pytest_itemcollected = folder_marks(pytest.mark.core)

@@ -19,9 +19,9 @@ from actorkit.persistence.activating.activation import SHORT_EVENTS, Activator
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from tests.cli.kit import command as cli
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
-from tests.diff.repository import SHOP, Repository
+from tests.node.diff.repository import SHOP, Repository
 from tests.readmodel.rooms import started
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.state_actor.kit import Count, Counter, versions
 from tests.support.waiting import until
 

@@ -18,9 +18,9 @@ from actorkit.journal.sqlite import removal as sqlite_removal
 from actorkit.journal.sqlite.oldest import _READ_OLDEST as SQLITE_READ
 from actorkit.journal.sqlite.statements import look_up
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
-from actorkit.retention.latest_states import StateSweeper
+from actorkit.sharding.retention.latest_states import StateSweeper
 from actorkit.testing.forwarding import ForwardingStore
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
 
 pytestmark = pytest.mark.thorough

@@ -11,7 +11,7 @@ from actorkit.errors import DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.logs.reading import ShardReader
 from actorkit.projection.running import projector
-from actorkit.retention import latest_states
+from actorkit.sharding.retention import latest_states
 from tests.state_actor.kit import Booked, Count, Counter, Ledger, Sum, trimmed
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ from actorkit import HandlerFailed, Rejected
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.testing.systems import ActorSystems
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.state_actor.kit import Count, Counter, restarted
 
 pytestmark = pytest.mark.thorough

@@ -9,7 +9,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import FaultyJournal
 from actorkit.transactions.verifying import verify_journal
-from tests.retention.kit import faults_of, size_of
+from tests.sharding.retention.kit import faults_of, size_of
 from tests.state_actor.kit import HOUR_OF_KEYS, Count, Counter, KeysInStates, Ledger, restarted, versions
 
 

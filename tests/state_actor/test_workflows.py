@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from actorkit import HoldRun, Rejected, Run, step, workflow
-from actorkit.retention.latest_states import StateSweeper
+from actorkit.sharding.retention.latest_states import StateSweeper
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, KeysInStates, Ledger, restarted, versions
 
 plan = {}

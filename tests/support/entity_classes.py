@@ -15,7 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from actorkit import PersistentActor, ShardedActor, StateActor, program
+from actorkit import PersistentActor, ShardedActor, StateActor
+from actorkit._base import program
 
 _PROJECT = Path(__file__).parents[2]
 _IMPORT = re.compile(r"from (tests[\w.]*|\.\w*) import (\([^)]*\)|.*)")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from fnmatch import fnmatch
 
 import pytest
 
@@ -34,7 +33,7 @@ def virtual_time(
     """Return a ``pytest_asyncio_loop_factories`` hook. Files that match a pattern of ``except_in`` get real time."""
 
     def loop_factories(item: pytest.Item) -> Mapping[str, LoopFactory]:
-        if any(fnmatch(item.path.stem, pattern) for pattern in except_in):
+        if any(item.path.with_suffix("").match(pattern) for pattern in except_in):
             return {"asyncio": asyncio.new_event_loop}
         return {"virtual": loop}
 

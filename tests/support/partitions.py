@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from actorkit._postgres.address import parse_address
+from actorkit._base.postgres.address import parse_address
 from actorkit.journal.partitioned import decisions, partition
 from actorkit.journal.postgres.partitions.creating import create_partitioned
 from actorkit.journal.postgres.partitions.layout import Connector

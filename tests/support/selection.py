@@ -26,10 +26,15 @@ _TESTS = Path(__file__).parents[1]
 _PYTESTMARK = re.compile(r"^pytestmark = (.*(?:\n[ )\]].*)*)", re.MULTILINE)
 
 
-def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
-    """Return a ``pytest_itemcollected`` hook, with which a ``conftest.py`` marks all tests in and below its folder."""
+def folder_marks(*marks: pytest.MarkDecorator, except_in: tuple[str, ...] = ()) -> Callable[[pytest.Item], None]:
+    """Return a ``pytest_itemcollected`` hook, with which a ``conftest.py`` marks all tests in and below its folder.
+
+    Files that match a pattern of ``except_in`` get no marks.
+    """
 
     def add_marks(item: pytest.Item) -> None:
+        if any(map(item.path.match, except_in)):
+            return
         for mark in marks:
             item.add_marker(mark)
 

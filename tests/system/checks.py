@@ -14,19 +14,19 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorkitError, CallError, Rejected, Sealed, atomically
+from actorkit._base.ids import shard_of
+from actorkit._node.admin.entities import count_entities, find_entities, read_timeline, version_at
+from actorkit._node.admin.messages import pending_calls, rejected_messages
+from actorkit._node.admin.replaying import Replayer
+from actorkit._node.admin.run_timeline import read_run
+from actorkit._node.admin.runs import count_runs
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.archive import Cleanup
 from actorkit.journal.parts import parts_of
 from actorkit.limits import read_limit
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
 from actorkit.projection.running.health import WAITS
-from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
-from actorkit.queries.messages import pending_calls, rejected_messages
-from actorkit.queries.replaying import Replayer
-from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import count_runs
 from actorkit.readmodel import at_least
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool

@@ -19,9 +19,9 @@ import pytest
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
+from actorkit._base.ids import PersistenceId
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.partitioned.partition import required
@@ -31,7 +31,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.readmodel import Hold
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
-from actorkit.retention import latest_states
+from actorkit.sharding.retention import latest_states
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings

@@ -16,9 +16,9 @@ import sqlalchemy as sa
 
 import actorkit
 from actorkit import Rejected, Reply, Schedule, Transaction, atomically
+from actorkit._base.ids import shard_of
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
-from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from actorkit.projection import Projections
 from actorkit.projection.running import sink_start

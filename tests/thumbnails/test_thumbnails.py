@@ -18,7 +18,7 @@ from actorkit.testing import faked
 from examples.thumbnails import pictures
 from examples.thumbnails.jobs import make_thumbnails
 from examples.thumbnails.web import application
-from tests.console.kit import chromium, screenshots
+from tests.node.console.kit import chromium, screenshots
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.thorough

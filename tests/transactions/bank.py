@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, published, query
-from actorkit.write_tokens import current_block
+from actorkit._base.write_tokens import current_block
 
 
 class Moved(Event, name="transactions.Moved"):

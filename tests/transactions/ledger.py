@@ -10,7 +10,7 @@ import msgspec
 import sqlalchemy as sa
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, atomically, command
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append, Appended, NewEvent, Promise, Removal

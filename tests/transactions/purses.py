@@ -8,7 +8,7 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.contract.promises import pending
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.support.waiting import until
 
 SETTINGS = SystemSettings(sharding=ShardingSettings(drain_timeout_s=0.01))

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from actorkit.load.admission import Admission
+from actorkit.persistence.overload.admission import Admission
 from actorkit.transactions.hops import HOLD_S
 
 FAST_S, SLOW_S = 0.01, 2.0

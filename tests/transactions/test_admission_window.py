@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from actorkit import atomically
-from actorkit.load.admission import RUNNING_MAX, Admission
+from actorkit.persistence.overload.admission import RUNNING_MAX, Admission
 from actorkit.transactions.hops import HOLD_S
 from tests.sharding.slow_world import Diary, Quote, ids_owned_by, names, offer, run
 

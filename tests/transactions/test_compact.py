@@ -30,7 +30,7 @@ from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions.history import TransactionReader
 from actorkit.transactions.shares import transaction_id
 from actorkit.transactions.verifying import verify_journal
-from tests.retention.kit import MovableClock, faults_of
+from tests.sharding.retention.kit import MovableClock, faults_of
 from tests.support.tiers import slow
 from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.ids import NO_TRACE
-from actorkit.transactions.convoy import Member, fates_of
+from actorkit._base.ids import NO_TRACE
+from actorkit.transactions.convoy import ConvoyMember, fates_of
 from actorkit.transactions.hops import Hop
 from actorkit.transactions.lanes import AGE_MAX_S, Demand, Lanes, suits
 from actorkit.transactions.records import Share
@@ -34,7 +34,7 @@ def after_trip(wanted, expected, balances):
                 balances[entity] += change
                 versions[entity] += change != 0
         hop = Hop((), shares=tuple(shares), rejected=rejected, is_remembered=True)
-        members.append(Member(str(number), str(number), 1, NO_TRACE, hop, expects_rejection, kept))
+        members.append(ConvoyMember(str(number), str(number), 1, NO_TRACE, hop, expects_rejection, kept))
     return members
 
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from actorkit import Rejected, atomically
+from actorkit._base.ids import shard_of
 from actorkit.errors import CallError
-from actorkit.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import ANY, Append, Appended, Promise
 from actorkit.journal.urls import journal_from_url

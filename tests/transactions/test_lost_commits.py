@@ -10,7 +10,7 @@ from actorkit.errors import OutcomeUnknown
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Refused
 from actorkit.testing.contract.promises import pending
-from tests.retention.kit import faults_of
+from tests.sharding.retention.kit import faults_of
 from tests.transactions.purses import Purse, balances, node
 
 pytestmark = pytest.mark.thorough

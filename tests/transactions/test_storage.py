@@ -22,7 +22,7 @@ from actorkit.journal.tools.usage import measure_usage
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from tests.retention.kit import MovableClock, faults_of
+from tests.sharding.retention.kit import MovableClock, faults_of
 from tests.support.tiers import slow
 from tests.support.waiting import until
 from tests.transactions.purses import Purse, balances, check_whole, copy, ignored, node, opened, transfer

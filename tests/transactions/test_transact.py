@@ -30,11 +30,11 @@ from actorkit import (
     workflow,
     writes,
 )
+from actorkit._base.write_tokens import _decode
 from actorkit.errors import DeclarationError
 from actorkit.persistence.handling.entity import Entity
 from actorkit.testing import ActorSystems
 from actorkit.transactions.verifying import verify_journal
-from actorkit.write_tokens import _decode
 from tests.support.tiers import slow
 from tests.support.waiting import until
 from tests.transactions.bank import NotYet, TooLittle, Wallet, meanwhile

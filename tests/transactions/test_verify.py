@@ -14,7 +14,7 @@ from actorkit.projection import Projections
 from actorkit.transactions import verifying
 from tests.projection.boxes import ask
 from tests.replication.kit import cli
-from tests.retention.kit import MovableClock
+from tests.sharding.retention.kit import MovableClock
 from tests.support.tiers import slow
 from tests.transactions.ledger import Ledger, Pocket, WatchedJournal, interleave, run_sql, scribe_of, transfer
 from tests.transactions.reading import faults_of, ignored

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import ShardStatus
 from examples.wallet.audit import Audit, Sums
 from examples.wallet.domain import Wallet, transfer

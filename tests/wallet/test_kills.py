@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from tests.support.postgres import PostgresServer
 from tests.wallet.nodes import node
 

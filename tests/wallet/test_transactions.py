@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, AppendResult
 from examples.wallet.audit import Audit, Sums

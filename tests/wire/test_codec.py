@@ -158,7 +158,7 @@ def test_what_nests_deeper_than_declared_is_never_built(depth: int) -> None:
 def test_what_is_not_declared_is_dropped_and_the_rest_of_its_batch_is_not() -> None:
     payloads = [
         codec().encode(Small()),
-        msgpack.packb(["actorkit._util.clock.SystemClock", 1]),
+        msgpack.packb(["actorkit.clock.SystemClock", 1]),
         msgpack.packb(["order", "no number", b"", {}, []]),
         msgpack.packb(["order", 2**63, b"", {"a": "b"}, []]),
         msgpack.packb({"type": "order"}),
@@ -170,7 +170,7 @@ def test_what_is_not_declared_is_dropped_and_the_rest_of_its_batch_is_not() -> N
     messages, errors = codec().decode_batch(batch_body(payloads))
     assert messages == [Small(), Order(2**63, b"", {"a": "b"}, []), Small()]
     assert [type(error) for error in errors] == [UnknownMessage, *[UndecodableMessage] * 5]
-    assert "actorkit._util.clock.SystemClock" in str(errors[0])
+    assert "actorkit.clock.SystemClock" in str(errors[0])
     assert errors[1].tag == "order"
     assert "$[1]" in str(errors[1])
 

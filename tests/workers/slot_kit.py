@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from actorkit.call_context import ambient
+from actorkit.persistence.call_context import ambient
 from actorkit.workers.process_slots import ProcessSlots
 from actorkit.workers.slot_settings import SlotSettings
 from actorkit.workflow.attempt.pools import StepCall

@@ -52,7 +52,7 @@ def slow_model():
 
 @dependency
 async def vault():
-    from actorkit.erasure import Vault
+    from actorkit.persistence.erasure import Vault
 
     async with Vault("sqlite:///keys.db") as opened:
         yield opened

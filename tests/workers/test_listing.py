@@ -5,8 +5,8 @@ import asyncio
 from msgspec.structs import replace
 
 from actorkit import Worker, Workers, progress, step
+from actorkit._node.admin.run_timeline import read_run
 from actorkit._util import slices
-from actorkit.queries.run_timeline import read_run
 from actorkit.testing.systems import ALONE
 from actorkit.workers import PoolKey, list_pools, read_pool
 from actorkit.workers.entity import PoolEntity

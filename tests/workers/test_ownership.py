@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from actorkit import HoldRun, Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.limits import entity as limits
 from actorkit.limits import read_limit
 from actorkit.persistence.calls import Call

@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from actorkit import HoldRun, Rule, Run, Worker, Workers, step, workflow
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import RunCancelled, RunTerminated
-from actorkit.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.workers import read_pool

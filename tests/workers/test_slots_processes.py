@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.erasure import Vault
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.erasure import Vault
 from tests.support.waiting import until
 from tests.workers import slot_steps as steps
 from tests.workers.slot_kit import STEPS, Watched, are_dead, exists, processes

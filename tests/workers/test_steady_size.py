@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import Rule, Run, Worker, Workers, step, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.systems import ALONE
 from actorkit.workers import entity

@@ -33,7 +33,7 @@ from actorkit import (
     workflow,
     workflow_named,
 )
-from actorkit import program as declared
+from actorkit._base import program as declared
 from actorkit.errors import DeclarationError, EventMismatch
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import faked, killed_everywhere, replayed_everywhere, to

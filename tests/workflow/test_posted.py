@@ -14,12 +14,12 @@ from pydantic import BaseModel, Field
 
 from actorkit import ActorSystem, Run, RunCancelled, SystemSettings, workflow
 from actorkit.journal.protocols import Posted
-from actorkit.outbox.inbox import message_of
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call
+from actorkit.sharding.outbox.inbox import message_of
 from actorkit.sharding.settings import ShardingSettings
-from tests.outbox import fruit
+from tests.sharding.outbox import fruit
 
 
 @dataclass

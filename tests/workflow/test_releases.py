@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.testing import SimulatedClusters
 from actorkit.workflow.model.beginnings import Beginning

@@ -9,8 +9,8 @@ import pytest
 from pydantic import AfterValidator, Field, FutureDatetime
 
 from actorkit import ActorSystem, Request, Run, State, StateActor, command, publish, step, workflow
+from actorkit._base.serialization.checks import checks_of, despite
 from actorkit.errors import InvalidValue
-from actorkit.serialization.checks import checks_of, despite
 
 CALENDAR = {"today": 0}
 

@@ -17,10 +17,10 @@ from actorkit import (
     query,
     workflow,
 )
-from actorkit.built_in import BUILT_IN_TYPES
+from actorkit._node.admin.run_timeline import read_run
+from actorkit._node.built_in import BUILT_IN_TYPES
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
-from actorkit.queries.run_timeline import read_run
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.workflow.storage.entity import RunEntity
 from tests.support.waiting import until

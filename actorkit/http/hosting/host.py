@@ -9,15 +9,15 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any, Final, NamedTuple, Protocol
 
+from actorkit._base.write_tokens import Block, Record, current_block
+from actorkit._node.system import ActorSystem
 from actorkit._util.tasks import Tasks
 from actorkit.errors import ActorkitError
 from actorkit.http.current import ServingNode, serving_node
 from actorkit.http.failures import problem_of
 from actorkit.http.file_budget import FileBudget
 from actorkit.logs import get_logger
-from actorkit.node import ActorSystem
 from actorkit.problems import Problem
-from actorkit.write_tokens import Block, Record, current_block
 
 _log = get_logger("actorkit.http")
 

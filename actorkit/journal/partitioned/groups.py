@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.partitioned.missing import missing_partitions as missing_partitions
 from actorkit.journal.partitioned.missing import partial_reads as partial_reads
 from actorkit.journal.parts import parts_of

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar, cast
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.partitioned.missing import MISSING
 from actorkit.journal.partitioned.partition import Partition, Work
 from actorkit.journal.parts import StoreParts

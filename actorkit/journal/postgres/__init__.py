@@ -12,7 +12,7 @@ Each part is one class beside its SQL, in a module with the same name as in ``ac
 from ``migrations`` and ``functions``. ``links`` is the lineage index.
 
 All parts run their statements through ``connections``, and encode names with ``names``. The PostgreSQL client is
-``actorkit._postgres``.
+``actorkit._base.postgres``.
 """
 
 from actorkit.journal.postgres.store import PostgresJournal

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import starmap
 from typing import Final
 
-from actorkit._postgres.driver import Connection
+from actorkit._base.postgres.driver import Connection
 from actorkit.journal.archive.index import AskedHashes, Block, Segment, StreamEntry, TableSize
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.connections import Connections

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from actorkit._postgres.optional_columns import if_column
+from actorkit._base.postgres.optional_columns import if_column
 
 CRC: Final = if_column("record.crc", "crc", "NULL::integer")
 """A record's checksum in a select list."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from actorkit._postgres.driver import Connection, identifier
-from actorkit.ids import LINK_BYTES, LINK_MARK
+from actorkit._base.ids import LINK_BYTES, LINK_MARK
+from actorkit._base.postgres.driver import Connection, identifier
 from actorkit.journal.postgres.checksums import CRC
 
 _BLOCKING_MAX_RECORDS: Final = 100_000

@@ -191,7 +191,7 @@ _DOMAINS: Final = """
 CREATE DOMAIN packed_heads AS batch_head[];
 CREATE DOMAIN packed_records AS batch_record[];
 """
-"""The SQL domains that let a batch of appends be sent in binary form. See ``actorkit._postgres.packed``."""
+"""The SQL domains that let a batch of appends be sent in binary form. See ``actorkit._base.postgres.packed``."""
 
 _REMOVED_IDS: Final = f"""
 CREATE TABLE removed_id(

@@ -1,7 +1,7 @@
 """Encodes the shards and the records of a batch of appends as arrays in PostgreSQL's binary format.
 
-The types are ``batch_head[]`` and ``batch_record[]``. ``actorkit._postgres.packed`` describes the format, and sends the
-arrays.
+The types are ``batch_head[]`` and ``batch_record[]``. ``actorkit._base.postgres.packed`` describes the format, and
+sends the arrays.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from actorkit._postgres.address import check_new_schema
-from actorkit._postgres.driver import Connection, asyncpg, identifier
+from actorkit._base.postgres.address import check_new_schema
+from actorkit._base.postgres.driver import Connection, asyncpg, identifier
 from actorkit.errors import ConfigurationError, NamespaceMismatch
 from actorkit.journal.engine.checks import check_finished, shards_of_new
 from actorkit.journal.engine.features import (

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from actorkit._postgres.address import Address
-from actorkit._postgres.advertising import LOOPBACK, local_host
-from actorkit._postgres.driver import Connection
-from actorkit._postgres.dsn import PasswordSource
+from actorkit._base.postgres.address import Address
+from actorkit._base.postgres.advertising import LOOPBACK, local_host
+from actorkit._base.postgres.driver import Connection
+from actorkit._base.postgres.dsn import PasswordSource
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.engine.features import FeatureMarker, Heartbeats

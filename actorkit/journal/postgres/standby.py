@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from actorkit._postgres.driver import Connection, identifier
-from actorkit._postgres.session import CONFIRM_SQLSTATE
+from actorkit._base.postgres.driver import Connection, identifier
+from actorkit._base.postgres.session import CONFIRM_SQLSTATE
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import StandbyState

@@ -10,8 +10,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from actorkit._postgres.address import check_schema_name, parse_address
-from actorkit._postgres.dsn import PasswordSource
+from actorkit._base.postgres.address import check_schema_name, parse_address
+from actorkit._base.postgres.dsn import PasswordSource
 from actorkit.errors import ConfigurationError
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.postgres.connections import Database

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from heapq import nlargest
 from typing import Final
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store

@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
-from actorkit.ids import LINK_BYTES, LINK_MARK
+from actorkit._base.ids import LINK_BYTES, LINK_MARK
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.sqlite.record_rows import CONTENT
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.notes import lies_at_home
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Row, Store

@@ -22,10 +22,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from actorkit.serialization import plain
-from actorkit.serialization.comparison import is_same_atom
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.models import dumped_with_deques
+from actorkit._base.serialization import plain
+from actorkit._base.serialization.comparison import is_same_atom
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.models import dumped_with_deques
 
 _WINDOW: Final = 2_000
 WINDOWS_MAX: Final = 50

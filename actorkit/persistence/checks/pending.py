@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import PendingCallMismatch
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Row, Store
@@ -14,7 +15,6 @@ from actorkit.journal.records import POSTED
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import ACTOR_COMMAND, BUILT_IN_COMMANDS
 from actorkit.persistence.records import StoredCall, StoredReminder, call_checksum, decode_stored_reminder
-from actorkit.serialization.encoding import UNDECODABLE
 
 _PAGE_ROWS: Final = 500
 _DUE_MAX: Final = 100_000

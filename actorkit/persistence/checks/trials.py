@@ -24,15 +24,15 @@ from types import FunctionType, MethodType
 from typing import Any, Final, cast
 from uuid import UUID
 
-from actorkit.analysis.doubts import SEEING_ORDER, is_clock, is_draw, is_record_class, varying_defaults
-from actorkit.analysis.instrumenting import current, instrumented
-from actorkit.analysis.sources import is_own_module
+from actorkit._base.serialization import plain
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.checks.audit import encode_roughly, find_public_change
 from actorkit.persistence.checks.watch_time import Allowances
 from actorkit.persistence.declaration import EntityType
-from actorkit.serialization import plain
+from actorkit.persistence.user_code.doubts import SEEING_ORDER, is_clock, is_draw, is_record_class, varying_defaults
+from actorkit.persistence.user_code.instrumenting import current, instrumented
+from actorkit.persistence.user_code.sources import is_own_module
 
 _STATE_MAX_BYTES: Final = 256_000
 """The trial of a larger state would stall the node."""

@@ -10,13 +10,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.plain import overwrite
 from actorkit.journal.protocols import Append, NewEvent, StreamOrigin
 from actorkit.journal.records import CHECKPOINT_TYPE, DELETED_TYPE
 from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.extension.attachments import Attachment
 from actorkit.persistence.state import Apply, State
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.plain import overwrite
 
 
 class Deleted(Event, name=DELETED_TYPE):

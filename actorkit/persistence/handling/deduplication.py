@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import CallError, OutcomeUnknown, Overloaded
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
@@ -19,7 +20,6 @@ from actorkit.persistence.handling.keys import Keys, Recalled
 from actorkit.persistence.handling.output_gate import OutputGate
 from actorkit.persistence.handling.resent_calls import ResentCalls
 from actorkit.persistence.records import decode_outcome
-from actorkit.serialization.encoding import UNDECODABLE
 
 
 class DeduplicatedEntity(Protocol):

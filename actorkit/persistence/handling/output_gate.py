@@ -24,8 +24,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.spans import CommandSpan
 from actorkit.errors import AppendUncertain, CallError, JournalCorrupt, JournalError, JournalFailed, Overloaded
-from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.records import (
     Append,
@@ -45,7 +46,6 @@ from actorkit.persistence.handling.keys import Keys
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.persistence.recovering.kept_state import Change
 from actorkit.persistence.recovering.undo_log import UndoLog
-from actorkit.spans import CommandSpan
 
 
 class Answer:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.journal.protocols import Append, StoredSnapshot
 from actorkit.persistence.checks.audit import Audit
 from actorkit.persistence.declaration import EntityType

@@ -19,12 +19,12 @@ from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin
 import msgspec
 from msgspec import inspect
 
-from actorkit.serialization import plain
-from actorkit.serialization.containers import CONTAINERS, class_of, elements_type
-from actorkit.serialization.metadata import field_types, substituted
-from actorkit.serialization.model_types import Choice, is_model
-from actorkit.serialization.models import CLASS_KEY, KEYS_BESIDE_FIELDS, all_parts, layout_of, type_info
-from actorkit.serialization.values import fields_of
+from actorkit._base.serialization import plain
+from actorkit._base.serialization.containers import CONTAINERS, class_of, elements_type
+from actorkit._base.serialization.metadata import field_types, substituted
+from actorkit._base.serialization.model_types import Choice, is_model
+from actorkit._base.serialization.models import CLASS_KEY, KEYS_BESIDE_FIELDS, all_parts, layout_of, type_info
+from actorkit._base.serialization.values import fields_of
 
 _ANY_LENGTH: Final = range(sys.maxsize)
 _QUALIFIERS: Final = ("Final", "Required", "NotRequired", "ReadOnly")

@@ -24,7 +24,15 @@ from typing import Any, Final, get_args
 import msgspec
 from msgspec import inspect
 
-from actorkit.load.background import end_slice
+from actorkit._base.serialization import plain, zones
+from actorkit._base.serialization.codec import decoder_for
+from actorkit._base.serialization.comparison import Comparison, Difference, not_a_field
+from actorkit._base.serialization.containers import CONTAINERS, class_of, empty, fill
+from actorkit._base.serialization.encoding import encoder_of
+from actorkit._base.serialization.model_types import is_model
+from actorkit._base.serialization.models import CLASS_KEY, all_parts, layout_of, loaded
+from actorkit._base.serialization.values import has_more_parts
+from actorkit.persistence.overload.background import end_slice
 from actorkit.persistence.recovering.slice_types import (
     Collection,
     Model,
@@ -33,14 +41,6 @@ from actorkit.persistence.recovering.slice_types import (
     members_of,
     post_init_of,
 )
-from actorkit.serialization import plain, zones
-from actorkit.serialization.codec import decoder_for
-from actorkit.serialization.comparison import Comparison, Difference, not_a_field
-from actorkit.serialization.containers import CONTAINERS, class_of, empty, fill
-from actorkit.serialization.encoding import encoder_of
-from actorkit.serialization.model_types import is_model
-from actorkit.serialization.models import CLASS_KEY, all_parts, layout_of, loaded
-from actorkit.serialization.values import has_more_parts
 
 _SLICE_PARTS: Final = 2_000
 _SLICE_BYTES: Final = 200_000

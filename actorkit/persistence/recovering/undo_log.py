@@ -25,11 +25,11 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import astuple, force_setattr
 
-from actorkit.analysis.instrumenting import current, instrumented, is_instrumented
-from actorkit.analysis.purity import changes_implicitly
-from actorkit.analysis.sources import is_own_module
-from actorkit.serialization.model_types import is_model
-from actorkit.serialization.plain import ATOMS
+from actorkit._base.serialization.model_types import is_model
+from actorkit._base.serialization.plain import ATOMS
+from actorkit.persistence.user_code.instrumenting import current, instrumented, is_instrumented
+from actorkit.persistence.user_code.purity import changes_implicitly
+from actorkit.persistence.user_code.sources import is_own_module
 
 _STEPS_MAX: Final = 1_000_000
 _SMALL_MAX: Final = 500

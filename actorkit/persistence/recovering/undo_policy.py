@@ -9,11 +9,11 @@ from typing import Any
 
 import structlog
 
-from actorkit.analysis.hidden_values import find_hidden_value, may_hide_values
-from actorkit.analysis.set_order import find_use_of_set_order
-from actorkit.analysis.state_code import survives_pickling
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovering.undo_log import UndoLog
+from actorkit.persistence.user_code.hidden_values import find_hidden_value, may_hide_values
+from actorkit.persistence.user_code.set_order import find_use_of_set_order
+from actorkit.persistence.user_code.state_code import survives_pickling
 
 _CALLS_THAT_COPY = 100
 """After a rollback that needed the copy of a large container, this many calls of the type may make such copies.

@@ -7,7 +7,7 @@ from typing import Any, Final
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
-from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._base.postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.private_files import create_private
 from actorkit._util.stray_text import tidied
 from actorkit.errors import ConfigurationError
@@ -22,7 +22,7 @@ _LOCKED_MAX_S: Final = 30.0
 def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngine:
     """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
     if postgres_body(url) is not None:
-        from actorkit._postgres.engine import create_engine
+        from actorkit._base.postgres.engine import create_engine
 
         return create_engine(url, settings=PostgresSettings(), password=password)
     engine = create_async_engine(f"sqlite+aiosqlite://{_sqlite_place(url)}", connect_args={"timeout": _LOCKED_MAX_S})

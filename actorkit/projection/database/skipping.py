@@ -15,10 +15,10 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.database.kept import SKIPPED
 from actorkit.projection.events import Sources
-from actorkit.serialization.encoding import UNDECODABLE
 
 _BUILT_IN: Final = "actorkit."
 _FIELDS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])

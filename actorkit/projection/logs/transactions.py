@@ -21,14 +21,14 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import JournalCorrupt, JournalUnavailable
-from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import stamp_of
 from actorkit.projection.logs.causal import CausalReader
 from actorkit.projection.logs.cursors import Cursor
 from actorkit.projection.logs.reading import heads_of
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import all_promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, transaction_id

@@ -15,12 +15,12 @@ from uuid import UUID
 import msgspec
 import sqlalchemy as sa
 
+from actorkit._base.serialization.model_types import storable
+from actorkit._base.serialization.models import dumped, loaded_from_json
 from actorkit.errors import DeclarationError
 from actorkit.projection.database.json_columns import decoded
 from actorkit.projection.database.names import index_name, versioned_name
 from actorkit.projection.table import Table
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import dumped, loaded_from_json
 
 _CHILD_KEY_MAX_BYTES: Final = 1_000
 """With the entity's id, a key must fit into the 2,704 bytes of an entry of a PostgreSQL index."""

@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
-from actorkit.analysis.identity import identity_of_handler
 from actorkit.persistence.extension.stream_starts import Deleted
+from actorkit.persistence.user_code.identity import identity_of_handler
 from actorkit.projection.database.kept import CODE, LISTS_SKIPPED, SKIPPED, listed_events
 from actorkit.projection.events import Sources
 

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 import structlog
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import ConfigurationError
-from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection.database import postgres_names

@@ -20,6 +20,7 @@ from prometheus_client import Counter
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from actorkit._base.write_tokens import Scope
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError
 from actorkit.journal.partitioned.groups import partial_reads, partition_count
@@ -41,7 +42,6 @@ from actorkit.projection.running.spans import TracedOutput
 from actorkit.projection.running.token_letters import LettersOfToken
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.transactions.shares import until_stored
-from actorkit.write_tokens import Scope
 
 _log = structlog.get_logger("actorkit.projection")
 

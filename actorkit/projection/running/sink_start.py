@@ -22,10 +22,10 @@ import sqlalchemy as sa
 import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from actorkit.analysis.sources import top_of
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
+from actorkit.persistence.user_code.sources import top_of
 from actorkit.projection.database.kept import CODE, DROPPED_SINK, LETTER, SINK_CODE, STATE, WAITING, listed_events
 from actorkit.projection.database.migrations import migrate
 from actorkit.projection.database.progress import Progress, covers

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from actorkit._base.spans import tracing
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.outputs import Output
-from actorkit.spans import tracing
 
 
 class TracedOutput:

@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.write_tokens import Scope
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import POSTED, Recorded
 from actorkit.persistence.records import decode_metadata, stamp_of
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.write_tokens import Scope
 
 _LETTERS_MAX: Final = 32
 _EVENTS_MAX: Final = 1_000

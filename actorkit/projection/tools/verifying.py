@@ -18,7 +18,9 @@ import sqlalchemy as sa
 from prometheus_client import Gauge
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization import models
+from actorkit._base.serialization.values import canonical
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.listing import all_streams
 from actorkit.journal.removal import newest_origin
@@ -33,8 +35,6 @@ from actorkit.projection.running.handler_code import HandlerCode
 from actorkit.projection.running.health import stored_problem
 from actorkit.projection.running.layout import json_columns_of
 from actorkit.projection.table import DeletedKey, Table, deletes_rows
-from actorkit.serialization import models
-from actorkit.serialization.values import canonical
 
 _AGAIN_S: Final = 0.25
 _PAGE: Final = 1_000

@@ -19,8 +19,9 @@ from typing import Any, Final
 import msgpack  # type: ignore[import-untyped]
 import structlog
 
+from actorkit._base.ids import PersistenceId, shard_of
+from actorkit._base.serialization.comparison import has_equal_fields
 from actorkit.errors import JournalError
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.history import actor_with
 from actorkit.persistence.published import Shown
@@ -34,7 +35,6 @@ from actorkit.readmodel.reading.value_versions import (
 from actorkit.readmodel.replaying.repair import ViewRepair
 from actorkit.readmodel.replication.replica import Replica
 from actorkit.readmodel.replication.tables import ReadModelCounters, Tables, ViewTable, short_hash
-from actorkit.serialization.comparison import has_equal_fields
 
 _log = structlog.get_logger("actorkit.readmodel")
 _FIRST_S: Final = 10.0

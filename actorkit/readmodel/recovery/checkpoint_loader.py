@@ -15,8 +15,8 @@ from typing import Final
 
 import structlog
 
-from actorkit.ids import shard_of
-from actorkit.load.background import end_slice, giving_way
+from actorkit._base.ids import shard_of
+from actorkit.persistence.overload.background import end_slice, giving_way
 from actorkit.readmodel.reading.value_versions import sequence_of, value_version_in
 from actorkit.readmodel.recovery.checkpoint_rows import CheckpointRows, decode_slice, stream_of
 from actorkit.readmodel.recovery.checkpoint_views import CheckpointViews

@@ -19,9 +19,9 @@ from typing import Final
 import msgspec
 import structlog
 
-from actorkit._util.clock import Clock
+from actorkit._base.ids import shard_of
+from actorkit.clock import Clock
 from actorkit.errors import JournalFailed
-from actorkit.ids import shard_of
 from actorkit.journal.partitioned.groups import home_of, own_generation, partition_count
 from actorkit.journal.protocols import Store, StoredSnapshot
 from actorkit.journal.reading.identity import identity_of

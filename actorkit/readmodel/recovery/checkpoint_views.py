@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable
 
 import structlog
 
-from actorkit.load.background import end_slice
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.overload.background import end_slice
 from actorkit.readmodel.replication.tables import Tables
 
 _log = structlog.get_logger("actorkit.readmodel")

@@ -14,12 +14,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from actorkit._util.clock import Clock
+from actorkit._base.ids import PersistenceId, shard_of
+from actorkit.clock import Clock
 from actorkit.errors import JournalFailed
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.groups import by_partition
 from actorkit.journal.protocols import ShardStatus, Store
-from actorkit.load.background import end_slice, giving_way
+from actorkit.persistence.overload.background import end_slice, giving_way
 from actorkit.readmodel.reading.value_versions import VALUE_VERSION_BYTES, is_placeholder, sequence_of, value_version_in
 from actorkit.readmodel.recovery.checkpoint_rows import Checkpoint, CheckpointRows, encode_slices, stream_of
 from actorkit.readmodel.recovery.checkpoint_views import CheckpointViews

@@ -17,7 +17,7 @@ from typing import Final
 
 import structlog
 
-from actorkit._util.clock import Clock
+from actorkit.clock import Clock
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Store
 from actorkit.readmodel.replaying.catching_up import CatchingUp, Goal

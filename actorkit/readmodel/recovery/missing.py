@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 
 import structlog
 
-from actorkit.ids import PersistenceId, shard_of
+from actorkit._base.ids import PersistenceId, shard_of
 from actorkit.readmodel.reading.value_versions import (
     is_placeholder,
     sequence_of,

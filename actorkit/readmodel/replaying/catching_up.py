@@ -31,12 +31,12 @@ from typing import Final, Literal
 
 import structlog
 
+from actorkit._base.ids import shard_of
 from actorkit._util.backoff import backoff_s
 from actorkit._util.tasks import Tasks
 from actorkit.errors import JournalError, JournalFailed
-from actorkit.ids import shard_of
 from actorkit.journal.archive.log import NeedsArchive
-from actorkit.load.background import give_way, giving_way
+from actorkit.persistence.overload.background import give_way, giving_way
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 
 _log = structlog.get_logger("actorkit.readmodel")

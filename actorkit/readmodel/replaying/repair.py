@@ -15,10 +15,10 @@ from typing import Final
 
 import structlog
 
+from actorkit._base.ids import PersistenceId, shard_of
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
-from actorkit.ids import PersistenceId, shard_of
-from actorkit.load.background import end_slice, giving_way
+from actorkit.persistence.overload.background import end_slice, giving_way
 from actorkit.readmodel.replaying.catching_up import read_model_tasks
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 

@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
+from actorkit._base.serialization.encoding import UNDECODABLE
+from actorkit._base.serialization.exchange import without_versions
+from actorkit._base.serialization.untyped import restored
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.records import ANY, Promise
 from actorkit.persistence.records import stamp_of
-from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.exchange import without_versions
-from actorkit.serialization.untyped import restored
 from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of, without_copies
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
 from actorkit.transactions.promises import all_promised

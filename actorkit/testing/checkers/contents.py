@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._base.serialization.untyped import restored
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Capabilities, Recorded, ShardStatus, Store, StoredSnapshot
 from actorkit.journal.records import Promise
 from actorkit.journal.removal import Gap, gaps_in
-from actorkit.serialization.untyped import restored
 
 _PAGE: Final = 1_000
 

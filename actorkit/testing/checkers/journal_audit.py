@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.given import given_of, with_given
 from actorkit.errors import (
     ActorFailed,
     ActorkitError,
@@ -23,12 +25,10 @@ from actorkit.errors import (
     Rejected,
     Unavailable,
 )
-from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.records import decode_outcome, encode_outcome, encode_rejection
-from actorkit.serialization.given import given_of, with_given
 from actorkit.sharded import ShardedActor
 from actorkit.sharded.declaration import addressable_type_of
 from actorkit.testing.simulation.network import Network
@@ -36,7 +36,7 @@ from actorkit.testing.simulation.process import Process
 from actorkit.transactions.api import atomically
 
 if TYPE_CHECKING:
-    from actorkit.node import ActorSystem
+    from actorkit._node.system import ActorSystem
     from actorkit.testing.simulation.loop import SimulatedLoop
 
 

@@ -106,7 +106,7 @@ def _responsible(frame: FrameType | None) -> FrameType | None:
         module = str(frame.f_globals.get("__name__", ""))
         top = module.partition(".")[0]
         # A starting node reads the program's files, as an import does.
-        if top in _HARMLESS or module.startswith("actorkit.analysis."):
+        if top in _HARMLESS or module.startswith("actorkit.persistence.user_code."):
             return None
         if top not in _STANDARD:
             return frame

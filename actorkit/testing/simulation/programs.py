@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from actorkit import program
+from actorkit._base import program
 from actorkit.errors import Rejected
 from actorkit.limits.rules import DECLARED
 from actorkit.workers.declaration import POOLS

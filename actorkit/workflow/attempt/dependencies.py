@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast, overload
 
+from actorkit._base.process import is_shutdown
 from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.logs import get_logger
-from actorkit.process import is_shutdown
 from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent

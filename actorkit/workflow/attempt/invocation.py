@@ -7,12 +7,13 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Protocol
 
+from actorkit._base.ids import Trace
+from actorkit._base.write_tokens import current_block
 from actorkit._util.bare_loop import BareLoop
-from actorkit._util.clock import Clock
 from actorkit._util.old_runs import is_in_old_run
-from actorkit.call_context import ambient
+from actorkit.clock import Clock
 from actorkit.errors import HoldRun, Rejected
-from actorkit.ids import Trace
+from actorkit.persistence.call_context import ambient
 from actorkit.persistence.calls import unsent_watcher
 from actorkit.workflow.attempt.dependencies import Dependencies, step_dependencies
 from actorkit.workflow.attempt.django_connections import recover_django
@@ -22,7 +23,6 @@ from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher,
 from actorkit.workflow.attempt.threads import StepThreads, step_threads
 from actorkit.workflow.attempt.work import FunctionCall
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.write_tokens import current_block
 
 
 class StepServices(Protocol):

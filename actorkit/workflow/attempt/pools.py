@@ -7,10 +7,10 @@ from typing import Any, Final, Literal, Protocol, TypeAlias
 
 import msgspec
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.signatures import Signature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.kinds import COMMAND
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.scope import Claim
 
 POOL_TYPE: Final = "actorkit.pool"

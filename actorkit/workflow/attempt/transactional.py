@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import DeclarationError
-from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.dependencies import Dependency, step_dependencies
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.model.outcomes import decode_rejection

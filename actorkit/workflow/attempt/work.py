@@ -9,12 +9,12 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
+from actorkit._base.ids import NO_TRACE, PersistenceId
+from actorkit._base.serialization.checks import already_checked
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import DeclarationError, StepFailed
-from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.serialization.checks import already_checked
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.model.answers import Receipt

@@ -19,9 +19,9 @@ from typing import Any, Final
 
 import structlog
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import ActorkitError, Rejected
-from actorkit.ids import PersistenceId
 from actorkit.sharding.region import Region
 from actorkit.workflow.model.lineage import Lineage
 from actorkit.workflow.model.state import OPEN_PHASES

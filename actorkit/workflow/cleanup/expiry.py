@@ -1,15 +1,15 @@
-"""Deletes the finished runs whose ``keep=`` period has passed. ``actorkit.retention`` then removes their records."""
+"""Deletes the finished runs whose ``keep=`` period has passed. Retention then removes their records."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.journal.protocols import RunEntry, Store
 from actorkit.journal.reading.removed_ids import count_removals
-from actorkit.retention.retention import HistorySweeper
-from actorkit.retention.trimming import RunFacts, Trimmer
+from actorkit.sharding.retention.retention import HistorySweeper
+from actorkit.sharding.retention.trimming import RunFacts, Trimmer
 from actorkit.workflow.model.messages import Expiry
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.calls import run_call

@@ -8,9 +8,9 @@ from functools import lru_cache
 from types import GenericAlias, TracebackType
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin
 
+from actorkit._base.serialization.encoding import Encoding, check_size
+from actorkit._base.serialization.exchange import exchanged_encoding
 from actorkit.errors import DeclarationError, Rejected
-from actorkit.serialization.encoding import Encoding, check_size
-from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.attempt.work import Wait
 from actorkit.workflow.events import Answered
 from actorkit.workflow.function.endings import leaves

@@ -6,10 +6,10 @@ from asyncio import CancelledError, Future, current_task
 from functools import partial
 from typing import Any, Protocol, cast
 
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import Rejected
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
-from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.work import Step, Work
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import decode_rejection

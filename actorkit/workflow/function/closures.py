@@ -8,11 +8,11 @@ from functools import lru_cache, partial
 from types import CellType, coroutine
 from typing import Any
 
+from actorkit._base.serialization.encoding import Encoding
+from actorkit._base.serialization.exchange import exchanged_encoding
 from actorkit.errors import DeclarationError
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import unsent_watcher
-from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution

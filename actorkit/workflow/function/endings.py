@@ -9,8 +9,8 @@ from typing import Any, Final, Protocol, TypeAlias, cast
 
 import msgspec
 
+from actorkit._base.serialization.encoding import Encoding, check_size
 from actorkit.errors import Rejected, RunCancelled
-from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.function.compensations import Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop

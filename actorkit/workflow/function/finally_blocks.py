@@ -8,7 +8,7 @@ from types import FrameType
 from typing import Any, Final
 from zlib import crc32
 
-from actorkit.analysis.bytecode import cleanup_lines, conditions_in
+from actorkit.persistence.user_code.bytecode import cleanup_lines, conditions_in
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import CLEANUP
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Generator, Iterator
 from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, GeneratorType
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from actorkit.analysis.bytecode import cleanup_lines
 from actorkit.logs import get_logger
+from actorkit.persistence.user_code.bytecode import cleanup_lines
 
 T = TypeVar("T")
 

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
-from actorkit.serialization.marks import unmarked
-from actorkit.serialization.signatures import Signature
-from actorkit.serialization.values import EXACT
+from actorkit._base.serialization.marks import unmarked
+from actorkit._base.serialization.signatures import Signature
+from actorkit._base.serialization.values import EXACT
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
 """To recognize a repeated ``start``, this many older and newer workflow versions are tried."""

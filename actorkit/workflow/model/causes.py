@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.ids import Origin, Trace
+from actorkit._base.ids import Origin, Trace
 
 _decode: Final = msgspec.msgpack.Decoder(tuple[str, Origin | None]).decode
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.encoding import Encoding
 from actorkit.persistence.calls import Call
-from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.outcomes import decode_rejection
 

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.serialization.signatures import Signature
+from actorkit._base.serialization.signatures import Signature
 from actorkit.workflow.events import Began
 from actorkit.workflow.model.beginnings import Beginning
 

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from actorkit.ids import Trace, link_time_us
+from actorkit._base.ids import Trace, link_time_us
 from actorkit.workflow.events import Began
 from actorkit.workflow.model.causes import trace_of_run
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.signatures import Signature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.kinds import COMMAND
-from actorkit.serialization.signatures import Signature
 
 
 class Observer(Protocol):

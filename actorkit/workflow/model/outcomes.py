@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.serialization.encoding import CONTENT_MAX_BYTES, check_size
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome, decode_step_rejection, encode_rejection, marked_as_from_group
-from actorkit.serialization.encoding import CONTENT_MAX_BYTES, check_size
 
 TIME: Final = "time"
 """The name of the outcome that advances the workflow function's clock and fires its due timers."""

@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.serialization.marks import marked_arguments, stored_arguments
 from actorkit.errors import ConfigurationError
-from actorkit.serialization.marks import marked_arguments, stored_arguments
 from actorkit.workflow.model.beginnings import Beginning
 
 _NAME_MAX_CHARS: Final = 100

@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Overloaded, Unanswered, Unavailable
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import CallTarget
 from actorkit.remoting.events import Peer

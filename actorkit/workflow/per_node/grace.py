@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from actorkit._util.clock import Clock
+from actorkit.clock import Clock
 
 _log = structlog.get_logger("actorkit.workflow")
 

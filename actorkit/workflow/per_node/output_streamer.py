@@ -18,9 +18,9 @@ from typing import Final
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId, shard_of
 from actorkit._util.pacer import Pacer
 from actorkit.errors import CallError, JournalError, Rejected
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.groups import home_of, own_generation
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store

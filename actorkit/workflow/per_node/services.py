@@ -8,8 +8,8 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from actorkit._util.clock import Clock, Randomness
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
+from actorkit.clock import Clock, Randomness
 from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region

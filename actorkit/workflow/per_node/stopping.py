@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError, JournalError
-from actorkit.ids import PersistenceId
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity

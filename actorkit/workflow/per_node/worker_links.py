@@ -8,9 +8,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from actorkit._base.ids import PersistenceId
 from actorkit._util.bare_loop import BareLoop
 from actorkit.cluster.cluster import Cluster
-from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call

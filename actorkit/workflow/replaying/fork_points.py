@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 import structlog
 from msgspec.structs import replace
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempt.work import ChildWait, FunctionCall, Step, Wait
 from actorkit.workflow.events import FOREIGN, Began, Restarts, Segment

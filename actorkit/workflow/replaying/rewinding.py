@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import product
 from typing import Final
 
-from actorkit.call_context import capture
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import Rejected
-from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
+from actorkit.persistence.call_context import capture
 from actorkit.persistence.checks.known_schemas import state_actor_names
 from actorkit.persistence.extension.stream_starts import DELETED
 from actorkit.sharding.region import Region

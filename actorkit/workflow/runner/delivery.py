@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 import structlog
 
+from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import Rejected
 from actorkit.persistence.reminders import AHEAD_FROM_US
-from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow.events import Answered, PendingSignal
 from actorkit.workflow.function.endings import Failed
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError

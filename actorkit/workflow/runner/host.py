@@ -14,12 +14,12 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit._util.clock import Randomness
+from actorkit._base.ids import PersistenceId
 from actorkit._util.stalls import stall_watch
 from actorkit._util.tasks import Tasks
+from actorkit.clock import Randomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import Outages, PerPartition
 from actorkit.journal.protocols import Append, Appended, NewEvent
 from actorkit.journal.reading.identity import journal_id

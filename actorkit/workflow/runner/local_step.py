@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from actorkit.spans import tracing
+from actorkit._base.spans import tracing
 from actorkit.workflow.attempt.invocation import invoke
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.time_limit import TimeLimit

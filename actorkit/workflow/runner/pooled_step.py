@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from actorkit._base.serialization.encoding import check_size
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import CallError, JournalError
-from actorkit.serialization.encoding import check_size
 from actorkit.workflow.attempt.pools import (
     POOL_TYPE,
     UNREACHABLE_LEASES,

@@ -6,9 +6,9 @@ import asyncio
 from dataclasses import dataclass
 from functools import partial
 
+from actorkit._base.process import is_shutdown
 from actorkit._util.old_runs import is_in_old_run
 from actorkit.errors import Rejected
-from actorkit.process import is_shutdown
 from actorkit.workflow.attempt.failure_log import log_failure
 from actorkit.workflow.attempt.retries import failure_of
 from actorkit.workflow.attempt.work import encode_result

@@ -9,11 +9,11 @@ from collections.abc import Coroutine, Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
+from actorkit._base.serialization.given import digest_as_given, with_given
 from actorkit.persistence.calls import NOWHERE, Call, CallTarget, Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.given import digest_as_given, with_given
 from actorkit.workflow.model.beginnings import Beginning
 
 if TYPE_CHECKING:

@@ -40,7 +40,7 @@ PROGRAM: Final = web.AppKey("program", str)
 TOKENS_FILE: Final = web.AppKey("tokens_file", Path)
 
 _OWN: Final = Path(__file__).parent / "static"
-_CONSOLE: Final = files("actorkit.console") / "static"
+_CONSOLE: Final = files("actorkit._node.console") / "static"
 FILES: Final = {
     "/": ((_OWN / "index.html").read_bytes(), "text/html"),
     **{f"/page/{file.name}": (file.read_bytes(), "text/javascript") for file in _OWN.glob("*.js")},

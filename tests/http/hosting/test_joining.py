@@ -108,7 +108,7 @@ async def test_a_call_that_the_old_release_lacks_goes_to_its_next_owner(journal,
 
     async with ActorSystem(journal, shards=8, operations="", name="old") as old:
         await old.served()
-        monkeypatch.setattr("actorkit.serialization.signatures.Signature.decode_sent", unknown)
+        monkeypatch.setattr("actorkit._base.serialization.signatures.Signature.decode_sent", unknown)
         owners = place(8, ["old", "new"])
         id = next(id for id in ascii_letters if owners[old.region.shard_of(f"hosted-item/{id}").number] == next_owner)
         async with node(shop, name="new") as new:

@@ -11,10 +11,10 @@ import asyncpg
 import pytest
 import sqlalchemy as sa
 
-from actorkit._postgres.engine import create_engine
-from actorkit.erasure.postgres import PostgresDatabase
+from actorkit._base.postgres.engine import create_engine
 from actorkit.errors import AppendUncertain, JournalUnavailable, VaultError
 from actorkit.journal.settings import PostgresSettings
+from actorkit.persistence.erasure.postgres import PostgresDatabase
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.postgres.kit import opened
 

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from actorkit._postgres.address import parse_address
-from actorkit._postgres.servers import Servers
+from actorkit._base.postgres.address import parse_address
+from actorkit._base.postgres.servers import Servers
 from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings

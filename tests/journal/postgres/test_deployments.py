@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
-from actorkit._postgres.engine import create_engine
+from actorkit._base.postgres.engine import create_engine
 from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced

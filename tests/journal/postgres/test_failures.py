@@ -17,7 +17,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, CallError
-from actorkit._postgres.address import parse_address
+from actorkit._base.postgres.address import parse_address
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced

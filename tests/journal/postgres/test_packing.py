@@ -10,8 +10,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import astuple
 
-from actorkit._postgres import packed
-from actorkit._postgres.driver import identifier
+from actorkit._base.postgres import packed
+from actorkit._base.postgres.driver import identifier
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused

@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
-from actorkit._postgres.address import Host, parse_address
+from actorkit._base.postgres.address import Host, parse_address
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from actorkit import ActorSystem
+from actorkit._node.config import SystemSettings
 from actorkit.clock import SystemClock
-from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.settings import PersistenceSettings
 

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from actorkit._postgres.session import Session
+from actorkit._base.postgres.session import Session
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal, append, outbox
 from actorkit.journal.records import Appended
@@ -21,8 +21,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(params=["direct", "smallest pool", "pgbouncer"])
 async def journal(request, postgres, monkeypatch):
-    monkeypatch.setattr("actorkit._postgres.pool._TICK_S", 0.01)
-    monkeypatch.setattr("actorkit._postgres.pool._LEND_AFTER_S", 100)
+    monkeypatch.setattr("actorkit._base.postgres.pool._TICK_S", 0.01)
+    monkeypatch.setattr("actorkit._base.postgres.pool._LEND_AFTER_S", 100)
     monkeypatch.setattr("actorkit.journal.postgres.connections._PATIENCE_S", 100)
     settings = PostgresSettings(connections_max=1 if request.param == "smallest pool" else 4, idle_timeout_s=0.2)
     is_pooled = request.param == "pgbouncer"
@@ -157,7 +157,7 @@ async def test_plans_for_empty_tables_do_not_scan_a_primary_key(postgres, work):
 
 async def test_a_read_only_journal_does_not_warm_up_appends(postgres, monkeypatch):
     """A standby would reject each warm-up, and the pool would then close all idle connections."""
-    monkeypatch.setattr("actorkit._postgres.pool._TICK_S", 0.01)
+    monkeypatch.setattr("actorkit._base.postgres.pool._TICK_S", 0.01)
     schema, settings = postgres.new_schema(), PostgresSettings(idle_timeout_s=0.01)
     journal = PostgresJournal(f"{postgres.url}&read_only=true", schema=schema, settings=settings)
     async with opened(postgres, schema):

@@ -136,7 +136,9 @@ async def test_a_journal_that_cannot_be_opened_says_why(
 
 def test_without_the_package_the_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "asyncpg", None)
-    for name in [name for name in sys.modules if name.startswith(("actorkit.journal.postgres", "actorkit._postgres."))]:
+    for name in [
+        name for name in sys.modules if name.startswith(("actorkit.journal.postgres", "actorkit._base.postgres."))
+    ]:
         monkeypatch.delitem(sys.modules, name)
     with pytest.raises(ConfigurationError, match="pip install asyncpg"):
         journal_from_url("postgresql://host/db")

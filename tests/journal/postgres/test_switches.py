@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncpg
 import pytest
 
-from actorkit._postgres.servers import Servers
-from actorkit._postgres.session import Session
-from actorkit._postgres.succession import Succession
+from actorkit._base.postgres.servers import Servers
+from actorkit._base.postgres.session import Session
+from actorkit._base.postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.append import _APPEND_ONE

@@ -175,7 +175,9 @@ def test_the_process_imports_neither_the_runtime_nor_the_store() -> None:
     command[command.index("-c") + 1] = sqlite_process._MAIN.replace("main()", "print(*sys.modules)")
     modules = set(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split())
     assert "actorkit.journal.sqlite.append" in modules
-    assert modules.isdisjoint({"actorkit.node", "actorkit.persistence", "actorkit.journal.archive", "aiosqlite"})
+    assert modules.isdisjoint(
+        {"actorkit._node.system", "actorkit.persistence", "actorkit.journal.archive", "aiosqlite"}
+    )
 
 
 async def test_modules_come_from_where_they_come_from_here(

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
+from actorkit._base.ids import shard_of
 from actorkit.errors import JournalCorrupt
-from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.copy_tables import pages, rows_of
@@ -18,8 +18,8 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.replication.kit import cli
-from tests.retention.kit import Notebook  # noqa: F401 - the nodes must see it
-from tests.retention.shop import Shop, chore, opened  # noqa: F401
+from tests.sharding.retention.kit import Notebook  # noqa: F401 - the nodes must see it
+from tests.sharding.retention.shop import Shop, chore, opened  # noqa: F401
 from tests.support.partitions import journal_in_schemas, schema_urls
 from tests.support.tiers import slow
 

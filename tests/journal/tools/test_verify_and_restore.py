@@ -15,7 +15,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools import survey as surveying
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.replication.kit import cli
-from tests.retention.kit import Notebook
+from tests.sharding.retention.kit import Notebook
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from actorkit import Run, workflow
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import JournalUnavailable
-from actorkit.ids import PersistenceId
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import RunListing

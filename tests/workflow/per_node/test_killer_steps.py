@@ -8,8 +8,8 @@ from collections import Counter
 import pytest
 
 from actorkit import Event, PersistentActor, Run, RunCancelled, State, SystemSettings, applies, command, step, workflow
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import ConfigurationError
-from actorkit.ids import PersistenceId
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity

@@ -24,8 +24,8 @@ from actorkit import (
     step_key,
     workflow,
 )
-from actorkit.ids import PersistenceId
-from actorkit.queries import run_actions
+from actorkit._base.ids import PersistenceId
+from actorkit._node.admin import run_actions
 from actorkit.workflow.events import Began
 from actorkit.workflow.replaying.forking import _segments
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401

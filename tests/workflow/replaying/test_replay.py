@@ -9,7 +9,7 @@ from contextvars import ContextVar
 import pytest
 
 from actorkit import Rejected, Run, RunCancelled, step, step_key, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import (

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, StepFailed, step, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.workflow.model.outcomes import StepOutcome
 from actorkit.workflow.replaying import forking, rewinding
 from actorkit.workflow.storage.calls import run_call

@@ -23,8 +23,8 @@ from actorkit import (
     step_key,
     workflow,
 )
-from actorkit.serialization.signatures import Signature
-from actorkit.serialization.values import EXACT
+from actorkit._base.serialization.signatures import Signature
+from actorkit._base.serialization.values import EXACT
 from tests.workflow.kit import Approval, effects, no_effects, reaches, restarted  # noqa: F401
 
 pytestmark = pytest.mark.thorough

@@ -23,7 +23,7 @@ from actorkit import (
     query,
     workflow,
 )
-from actorkit.ids import shard_of
+from actorkit._base.ids import shard_of
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import SimulatedCluster, SimulatedClusters

@@ -33,8 +33,8 @@ from actorkit import (
     step_key,
     workflow,
 )
+from actorkit._base.ids import PersistenceId
 from actorkit.errors import InvalidId, SubjectErased, ValueTooLarge, VaultError
-from actorkit.ids import PersistenceId
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import act, effects, no_effects, reaches, take_back

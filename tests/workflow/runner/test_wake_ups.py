@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Run, step, workflow
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
 from actorkit.testing import ActorSystems

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from actorkit import Workflow, atomically
-from actorkit.ids import PersistenceId
+from actorkit._base.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing import to

@@ -10,7 +10,7 @@ import os
 from dataclasses import replace
 from urllib.parse import quote, urlencode
 
-from actorkit._postgres.address import Address, parse_address
+from actorkit._base.postgres.address import Address, parse_address
 from actorkit.errors import ConfigurationError
 
 

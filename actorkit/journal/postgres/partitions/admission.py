@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from actorkit._postgres.address import Address
-from actorkit._postgres.driver import FAILURES, described
-from actorkit._postgres.session import Session
-from actorkit._postgres.succession import Sighting
+from actorkit._base.postgres.address import Address
+from actorkit._base.postgres.driver import FAILURES, described
+from actorkit._base.postgres.session import Session
+from actorkit._base.postgres.succession import Sighting
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.partitions.counters import LEAP, Counters, check_counter
 from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, Layout

@@ -12,9 +12,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, TypeVar
 
-from actorkit._postgres.driver import FAILURES, described, identifier
-from actorkit._postgres.programs import Program
-from actorkit._postgres.session import Session
+from actorkit._base.postgres.driver import FAILURES, described, identifier
+from actorkit._base.postgres.programs import Program
+from actorkit._base.postgres.session import Session
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.engine.checks import check_finished
 from actorkit.journal.engine.features import meta_name

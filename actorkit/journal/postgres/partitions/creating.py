@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Sequence
 from functools import partial
 
-from actorkit._postgres.driver import Connection
+from actorkit._base.postgres.driver import Connection
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checks import shards_of_new
 from actorkit.journal.engine.features import FEATURES_OFFSET, UNLISTED, meta_name

@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, TypeVar
 
-from actorkit._postgres.address import Address, parse_address
-from actorkit._postgres.driver import Connection, identifier
-from actorkit._postgres.dsn import PasswordSource
-from actorkit._postgres.session import STARTED_US, Session
+from actorkit._base.postgres.address import Address, parse_address
+from actorkit._base.postgres.driver import Connection, identifier
+from actorkit._base.postgres.dsn import PasswordSource
+from actorkit._base.postgres.session import STARTED_US, Session
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.connections import Database
 from actorkit.journal.postgres.partitions.addresses import resolve, schema_of, stored_url

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from actorkit._postgres.driver import Connection
+from actorkit._base.postgres.driver import Connection
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.partitions.counters import check_counter, leap, read_recorded
 from actorkit.journal.postgres.partitions.layout import COUNTER, MOVED, Connector, Sight, naming

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from actorkit._postgres.address import parse_address
-from actorkit._postgres.driver import Connection
+from actorkit._base.postgres.address import parse_address
+from actorkit._base.postgres.driver import Connection
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.partitions.layout import COUNT, ID, NUMBER, Connector
 from actorkit.journal.postgres.partitions.store import PartitionStore

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit._postgres.driver import FAILURES, Connection, asyncpg, described, identifier, literal
+from actorkit._base.postgres.driver import FAILURES, Connection, asyncpg, described, identifier, literal
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.partitions.creating import look_at_targets

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from actorkit._postgres.driver import Connection
+from actorkit._base.postgres.driver import Connection
 from actorkit.journal.postgres import crossings
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.partitions.layout import Connector

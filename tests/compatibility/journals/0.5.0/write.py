@@ -16,8 +16,6 @@ import app
 import kit
 import msgspec
 import sqlalchemy as sa
-from actorkit.persistence.snapshots import SnapshotBody
-from actorkit.readmodel.checkpoint_rows import CheckpointRows, decode_slice, stream_of
 from app import Card, Cards, Meter, Till, Tills, World
 from examples.capacity_service.http.upgrade import Upgrade
 
@@ -28,6 +26,8 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Refused
 from actorkit.persistence.records import StoredReminder
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.snapshots import SnapshotBody
+from actorkit.readmodel.checkpoint_rows import CheckpointRows, decode_slice, stream_of
 from actorkit.workflow.settings import WorkflowSettings
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool

@@ -1,0 +1,30 @@
+"""The lineage of a request or an event: what led to it, and everything that it caused."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from aiohttp import web
+
+from actorkit._node.admin.lineage import read_lineage, why_not_found
+from actorkit._node.console.page import Page, PageError, Route
+
+_EVENTS_MAX: Final = 500
+
+
+async def trace(page: Page) -> web.Response:
+    store, id = page.source.store, page.text("of")
+    lineage = await read_lineage(store, id, limit=_EVENTS_MAX, is_request=page.text("as") == "request")
+    if lineage is None:
+        detail = (
+            "Give an event as type/id/version, or the request of actorkit.context(request=...). A transaction is found "
+            "through one of its events, and so is a request that was set in a handler, a workflow or a step."
+        )
+        raise PageError(404, f"Found no event or request {id}", " ".join([detail, *await why_not_found(store)]))
+    nodes = [node for _, node in lineage.walk() if not node.transaction]
+    return page.render(
+        "trace.html", lineage=lineage, commands=len(nodes), entities=len({each.entity for each in nodes})
+    )
+
+
+ROUTES: Final = [Route("GET", "/trace", trace)]

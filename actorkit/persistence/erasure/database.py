@@ -1,0 +1,107 @@
+"""The databases of a vault. Each statement is a durable transaction of its own, written for both engines."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final, Protocol
+from urllib.parse import unquote
+
+from actorkit._base.postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.extras import missing_package
+from actorkit._util.redaction import redact
+from actorkit._util.stray_text import tidied
+from actorkit.errors import ConfigurationError, VaultError
+from actorkit.journal.sqlite_paths import meant_file
+
+_BUSY_MAX_S: Final = 10.0
+
+
+class Database(Protocol):
+    """Every method raises ``VaultError`` if the database cannot be used."""
+
+    place: str
+    """Names the database in messages, without a password."""
+
+    async def has(self, table: str) -> bool: ...
+
+    async def create(self, *tables: str) -> None:
+        """Creates the database if necessary, and runs these statements."""
+        ...
+
+    async def run(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+        """Runs a statement with the placeholders ``$1``, ``$2``, and returns its rows."""
+        ...
+
+    async def read(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+        """Like ``run``, and faster for a frequent statement that changes nothing."""
+        ...
+
+    async def close(self) -> None: ...
+
+
+def database_at(url: str, password: PasswordSource | None) -> Database:
+    """Does no I/O. Raises ``ConfigurationError`` for a URL that names no database."""
+    if postgres_body(url) is not None:
+        try:
+            from actorkit.persistence.erasure.postgres import PostgresDatabase
+        except ModuleNotFoundError as error:
+            raise ConfigurationError(missing_package("A Vault in PostgreSQL", error.name, extra="postgres")) from error
+        return PostgresDatabase(url, password)
+    url = tidied(url)
+    path = url.removeprefix("sqlite:///")
+    if path in (url, "", ":memory:") or "?" in path:
+        raise ConfigurationError(
+            f"{redact(url)!r} cannot hold a vault. Use sqlite:///file.db or postgresql://host/database."
+        )
+    return SqliteDatabase(Path(meant_file(path, "vault", unquote)).resolve())
+
+
+class SqliteDatabase:
+    """Connects for each statement, so it notices a file that was replaced or removed.
+
+    The file keeps SQLite's rollback journal, because a write-ahead log would hold destroyed keys.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.place = str(path)
+
+    async def has(self, table: str) -> bool:
+        exists = await asyncio.to_thread(self.path.exists)
+        return exists and bool(await self.run("SELECT 1 FROM sqlite_master WHERE name = $1", table))
+
+    async def create(self, *tables: str) -> None:
+        await asyncio.to_thread(self._touch)
+        for statement in tables:
+            await self.run(statement.replace("bytea", "BLOB"))
+
+    def _touch(self) -> None:
+        try:
+            # Exclusive, because closing an existing file would release this process's SQLite locks on it.
+            os.close(os.open(self.path, os.O_CREAT | os.O_EXCL, 0o600))
+        except FileExistsError:
+            pass
+        except OSError as error:
+            raise VaultError(f"{self.place} cannot be created: {error.strerror}. Check its directory.") from error
+
+    async def run(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+        return await asyncio.to_thread(self._run, statement.replace("$", "?"), arguments)
+
+    read = run
+
+    def _run(self, statement: str, arguments: tuple[object, ...]) -> list[tuple[Any, ...]]:
+        try:
+            uri = f"{self.path.as_uri()}?mode=rw"
+            with closing(sqlite3.connect(uri, timeout=_BUSY_MAX_S, isolation_level=None, uri=True)) as db:
+                db.execute("PRAGMA secure_delete = ON")
+                db.execute("PRAGMA synchronous = EXTRA")
+                return db.execute(statement, arguments).fetchall()
+        except sqlite3.Error as error:
+            raise VaultError(f"{self.place} cannot be used: {error}. Check the file, then retry.") from error
+
+    async def close(self) -> None:
+        """There is no connection to close."""

@@ -1,0 +1,254 @@
+"""Removes old records from the journal.
+
+It removes finished runs, earlier histories of runs, and old records of built-in entities. It removes the events of a
+deleted entity if its type sets ``keep_deleted``. It also removes expired idempotency keys if their entity is deleted or
+has no events, and the expired records that transactions leave where they emit no event. ``latest_states.py`` removes
+the earlier states of a ``StateActor``.
+
+Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
+deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
+a checkpoint): the records before that are removed in small transactions. A sweep that is interrupted is continued by a
+later one, on any node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Container, Mapping
+from contextlib import aclosing, suppress
+from datetime import timedelta
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+import structlog
+
+from actorkit._util.tasks import Tasks, log_crash
+from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.archive.log import find_archive
+from actorkit.journal.partitioned.groups import PerPartition, in_partition
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
+from actorkit.journal.reading.listing import scan_streams
+from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.handling.services import EntityServices
+from actorkit.sharding.region import Region
+from actorkit.sharding.retention.latest_states import StateSweeper
+from actorkit.sharding.retention.sweeper import INTERVAL_MAX_S, Job, Sweeper
+from actorkit.sharding.retention.trimming import ReadRun, Trimmer
+
+_log = structlog.get_logger("actorkit.retention")
+
+_SWEEPS_PER_KEEP: Final = 10
+_INTERVAL_MIN_S: Final = 0.5
+_FIRST_SWEEP_MAX_S: Final = 30.0
+"""The longest delay of the first sweep, so that a node that restarts often still sweeps."""
+_LAST_SWEEP_MAX_S: Final = 2.0
+_MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class Retention:
+    """Periodically removes expired runs and records from the journal, for each entity type that is in use."""
+
+    def __init__(
+        self,
+        region: Region,
+        services: EntityServices,
+        *,
+        run_sweeper: type[HistorySweeper],
+        read_run: ReadRun,
+        erase: Callable[[str, int], Awaitable[None]],
+    ) -> None:
+        """``run_sweeper`` takes the place of ``HistorySweeper`` for the entity types of runs.
+
+        ``erase(stream, sequence)`` removes the other stored copies of an entity that this event has deleted.
+        """
+        self._erase = erase
+        self._region = region
+        self._services = services
+        self._run_sweeper = run_sweeper
+        self._read_run = read_run
+        self._sweepers: list[Sweeper] = []
+        self._types: set[str] = set()
+        self._expiring: set[str] = set()
+        """The types that have a retention period."""
+        self._tasks = Tasks("actorkit.retention", self._crashed, services.loop)
+        self._is_closed = False
+
+    def add(self, entity_type: EntityType) -> None:
+        """Start to remove the expired records of this entity type periodically."""
+        keep: timedelta | None = entity_type.cls.__keep__
+        removing = parts_of(self._services.store).removals
+        if removing is None or entity_type.name in self._types or self._is_closed:
+            return
+        self._types.add(entity_type.name)
+        if keep is not None:
+            self._expiring.add(entity_type.name)
+            if entity_type.cls.__keeps_deletion__:
+                self._warn_if_keys_outlast(entity_type.name, keep)
+
+        history_sweeper = self._run_sweeper if entity_type.cls.__is_run__ else HistorySweeper
+
+        def sweepers(partition: int) -> list[Sweeper]:
+            job = Job(entity_type, partition, self._region, self._services, removing, self._read_run, self._erase)
+            leftovers = _LeftoverSweeper(job, self._expiring)
+            if entity_type.keeps_state:
+                return [StateSweeper(job), leftovers]
+            if keep is None:
+                return [leftovers]
+            return [history_sweeper(job, keep), leftovers]
+
+        for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
+            self._sweepers.append(sweeper)
+            self._tasks.keep_running(sweeper.run)
+
+    def _warn_if_keys_outlast(self, type: str, keep: timedelta) -> None:
+        window_s = self._services.settings.keys_window_s
+        if window_s > keep.total_seconds():
+            hint = (
+                f"keep_deleted is {keep}, but keys_window_s is {window_s:g}. A deleted entity's events stay until the "
+                "idempotency keys of its commands expire. Lower PersistenceSettings.keys_window_s, or raise "
+                "keep_deleted."
+            )
+            _log.warning("retention.delayed_by_keys", type=type, hint=hint)
+
+    def _crashed(self, task: str, error: BaseException) -> None:
+        if isinstance(error, JournalFailed):
+            self._tasks.cancel()
+            self._services.fatal(error)
+        else:
+            log_crash(task, error)
+
+    async def sweep(self) -> None:
+        """Remove at once the expired records of this node's shards. Raises ``JournalError``."""
+        # Leftovers come last, because removing a run lets the outcomes of its steps expire.
+        for sweeper in sorted(self._sweepers, key=lambda each: isinstance(each, _LeftoverSweeper)):
+            await sweeper.sweep()
+
+    @property
+    def failing(self) -> int:
+        """The number of entity types whose last retention pass failed, or skipped an entity because of an error."""
+        return len({sweeper.type for sweeper in list(self._sweepers) if sweeper.has_failed or sweeper.faulty})
+
+    async def close(self) -> None:
+        self._is_closed = True
+        await self._tasks.close()
+        # A program that runs only briefly removes here the states that its earlier runs have left.
+        sweepers = [each for each in self._sweepers if isinstance(each, StateSweeper)]
+        if sweepers:
+            # The next run continues an interrupted sweep.
+            with suppress(TimeoutError, JournalError):
+                async with asyncio.timeout(_LAST_SWEEP_MAX_S):
+                    for sweeper in sweepers:
+                        await sweeper.sweep()
+
+
+class HistorySweeper(Sweeper):
+    """Removes the records that precede an entity's deletion or checkpoint, once they are older than ``__keep__``."""
+
+    def __init__(self, job: Job, keep: timedelta) -> None:
+        super().__init__(job)
+        self._keeps_deletion = job.entity_type.cls.__keeps_deletion__
+        self._erase = job.erase
+        self._keep = keep
+        self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), INTERVAL_MAX_S)
+        self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
+        self._postponed_s = min(keep.total_seconds(), INTERVAL_MAX_S)
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        until_us = max(now_us - self._keep // _MICROSECOND, 0)
+        await self._sweep_until(trimmer, until_us)
+
+    async def _sweep_until(self, trimmer: Trimmer, until_us: int) -> None:
+        async def read(store: Store, **page: Any) -> list[PendingOrigin]:
+            removing = parts_of(store).removals
+            assert removing is not None
+            return await removing.read_origins(self.type, until_us=until_us, **page)
+
+        after = PendingOrigin(-1, "", 0)
+        while starts := await self._list(read, after):
+            after = starts[-1]
+            newest = {start.stream: start.sequence for start in starts}
+            for streams in self._batches(newest):
+                if not await self._turn_on("retention"):
+                    return
+                await self._trim(trimmer, {stream: newest[stream] for stream in streams})
+
+    async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
+        """Remove the unneeded records that precede each entity's deletion or checkpoint.
+
+        ``starts`` maps each entity's stream to the sequence number of that event.
+        """
+        erased: set[str] = set()
+
+        async def plan(stream: str) -> Removal | None:
+            # The copies go first. Once the records are gone, no sweep returns to this entity.
+            if self._keeps_deletion and stream not in erased:
+                await self._erase(stream, starts[stream])
+                erased.add(stream)
+            shard = self._region.shard_of(stream)
+            return await trimmer.next_removal(
+                shard.number, shard.epoch, stream, starts[stream], keeps_deletion=self._keeps_deletion
+            )
+
+        await self._remove(list(starts), plan)
+
+
+class _LeftoverSweeper(Sweeper):
+    """Removes the expired command outcomes of entities that are deleted or have no events.
+
+    For example, a call leaves such an outcome if it arrives after its run was removed. Of other entities,
+    it removes the expired outcomes of transactions.
+    """
+
+    def __init__(self, job: Job, expiring: Container[str]) -> None:
+        super().__init__(job)
+        self._expiring = expiring
+        self._keeps_state = job.entity_type.keeps_state
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        store, after = self._services.store, ""
+        features = await store.features()
+        # No user has asked for this sweep, so only the records of transactions justify the journal's first removal.
+        # The mark "deletion" lets readers expect gaps. The mark "retention" would make each new run depend on home.
+        may_remove = not features.isdisjoint({"deletion", "retention"})
+        if not may_remove and "transactions" not in features:
+            return
+
+        async def plan(is_deleted: Mapping[str, bool], limit: int, stream: str) -> tuple[Removal, bool] | None:
+            shard = self._region.shard_of(stream)
+            page = await trimmer.next_leftovers(shard.number, shard.epoch, stream, limit, is_deleted=is_deleted[stream])
+            return page if page is not None and (may_remove or await self._turn_on("deletion")) else None
+
+        archived = await in_partition(store, self._partition, _archive_boundaries)
+        while page := await self._list(partial(scan_streams, type=self.type), after):
+            after = page[-1].stream
+            if "transactions" in features:
+                for streams in self._batches(each.stream for each in page if each.has_outcomes):
+                    await self._each(streams, partial(self._remove_shares, trimmer, archived))
+            is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
+            if self._keeps_state:
+                # Only a later state lets ``StateSweeper`` remove these. As for a deleted entity, the stream stays.
+                is_deleted = {each.stream: True for each in page if each.has_outcomes} | is_deleted
+            await self._remove_outcomes(list(is_deleted), partial(plan, is_deleted))
+
+    async def _remove_shares(self, trimmer: Trimmer, archived: Mapping[int, int], stream: str) -> bool:
+        """Remove the expired records without events that transactions have left. Return False if interrupted.
+
+        Archived ones stay, or each sweep would load the whole history of each entity from the archive.
+        """
+        shard = self._region.shard_of(stream)
+        async with aclosing(trimmer.expired_shares(stream, archived.get(shard.number, 0), self._expiring)) as batches:
+            async for records in batches:
+                removal = Removal(shard.number, shard.epoch, stream, records[0].position, gaps_of(records), until=0)
+                if not await self._turn_on("deletion") or await self._removing.remove_records([removal]) != [True]:
+                    return False
+                self._services.counters.records_removed += len(records)
+        return True
+
+
+async def _archive_boundaries(store: Store) -> Mapping[int, int]:
+    """Return the last archived position of each shard that has one."""
+    archive = find_archive(store)
+    return await archive.index.boundaries() if archive is not None and await archive.index.is_used() else {}

@@ -1,0 +1,234 @@
+"""Compares the console's queries with simple models."""
+
+import asyncio
+import random
+from collections import Counter, deque
+from types import SimpleNamespace
+
+import pytest
+
+from actorkit import ActorSystem
+from actorkit._base.ids import shard_of
+from actorkit._node.admin import cluster
+from actorkit._node.admin.cluster import ClusterActivity, percentile
+from actorkit._node.admin.entities import read_timeline
+from actorkit._node.admin.projections import Lag, ProjectionRow
+from actorkit._node.admin.replaying import Replayer
+from actorkit._node.admin.what_if import Edit, what_if
+from actorkit._node.console import caching
+from actorkit._node.console.lag import LagWatch
+from actorkit.errors import ConfigurationError
+from actorkit.journal.engine.checks import INT64_MAX
+from actorkit.journal.protocols import Append, Appended, Lane, NewEvent, Reminder, RunNote, Sending
+from actorkit.journal.reading.browsing import PagingBrowser, browser_of, last_sequence
+from actorkit.journal.records import RunSearch
+from actorkit.journal.urls import journal_from_url
+from actorkit.operations.activity import SAMPLE_S, Sample
+from actorkit.operations.members import MemberView
+from actorkit.persistence.declaration import entity_type_of
+from tests.node.console.bank import ConAccount
+
+pytestmark = pytest.mark.thorough
+
+ACCOUNT = entity_type_of(ConAccount)
+TYPES, PHASES, STEPS = ("a", "a-b", "é"), ("held", "done"), ("", "x", "x.y")
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
+async def store(request, tmp_path):
+    url = f"sqlite:///{tmp_path}/j.db"
+    if request.param == "postgres":
+        server = request.getfixturevalue("postgres")
+        url = f"{server.url}&schema={server.new_schema()}"
+    store = journal_from_url(url)
+    await store.open(4)
+    yield store
+    await store.close()
+
+
+async def test_an_engines_browser_agrees_with_paging_through_the_store(store):
+    rng = random.Random(1)
+    ids = sorted({"".join(rng.choices("aA%_/é\x00", k=rng.randint(1, 4))) for _ in range(40)})
+    streams = [f"{type}/{id}" for type in TYPES for id in ids]
+    await store.announce("me", b"", joins=True)
+    epochs = {each.shard: each.epoch for each in await store.acquire(range(4), owner="me")}
+    appends = []
+    for number, stream in enumerate(streams):
+        shard, target = shard_of(stream, 4), rng.choice(streams[:3])
+        append = Append(
+            shard,
+            epochs[shard],
+            stream,
+            0,
+            tuple(NewEvent(f"e{each}", 1, b"\x80") for each in range(rng.randint(1, 9))),
+            rng.randint(1, 20),
+            b"",
+            sends=(Sending(target, b"1"), Sending(target, b"2"))[: rng.randint(0, 2)],
+            reminders=(Reminder("r", rng.randint(1, 20), b"r"),)[: rng.randint(0, 1)],
+            lanes=(Lane(target, 100 + number, 2),)[: rng.randint(0, 1)],
+            run=RunNote(rng.choice(PHASES), False, rng.choice(STEPS)),
+        )
+        appends.append(append)
+    assert all(isinstance(result, Appended) for result in await store.append(appends))
+
+    own, model = browser_of(store), PagingBrowser(store)
+    assert not isinstance(own, PagingBrowser)
+    assert await own.count_streams() == dict.fromkeys(TYPES, len(ids))
+    assert await own.count_steps() == Counter((a.stream.partition("/")[0], a.run.phase, a.run.step) for a in appends)
+    assert await own.count_steps() == await model.count_steps()
+    assert await own.backlog(10) == await model.backlog(10)
+    assert await own.failing(limit=7) == await model.failing(limit=7) != []
+    for append in appends[:5]:
+        assert await own.pending(append.stream, limit=30) == await model.pending(append.stream, limit=30)
+        assert await last_sequence(store, append.stream) == len(append.events)
+    for _ in range(30):
+        type, text, limit = rng.choice(TYPES), rng.choice(["", "a", "%", "_", "é/", "\x00"]), rng.randint(1, 12)
+        asked = {"containing": text, "after": rng.choice(["", f"{type}/{rng.choice(ids)}"]), "limit": limit}
+        assert await own.find_streams(type, **asked) == await model.find_streams(type, **asked)
+        search = RunSearch(
+            rng.choice([None, type]),
+            tuple(rng.sample(PHASES, rng.randint(0, 2))),
+            rng.choice([None, *STEPS]),
+            text,
+            rng.choice([0, 8]),
+            rng.choice([(INT64_MAX, ""), (rng.randint(5, 20), rng.choice(streams))]),
+        )
+        assert await own.newest_runs(search, limit=limit) == await model.newest_runs(search, limit=limit)
+
+
+async def test_a_what_if_equals_folding_the_edited_list():
+    rng, amounts = random.Random(2), [5, -3, 10, -12, 7, 1, -4]
+    async with ActorSystem(shards=1) as system:
+        account, store = system.get(ConAccount, "edited"), system.store
+        for cents in amounts:
+            await (account.deposit(cents) if cents > 0 else account.withdraw(-cents))
+
+        def replayed(*edits):
+            return what_if(store, Replayer(store), "con-account/edited", ACCOUNT, edits, version=len(amounts))
+
+        failures = 0
+        for _ in range(100):
+            history, edits = [[], *([cents] for cents in amounts)], []
+            for version in rng.sample(range(1, len(history)), rng.randint(0, 2)):
+                history[version] = rng.choice([[], [rng.randint(1, 9)]])
+                fields = "".join(f'{{"cents": {cents}}}' for cents in history[version])
+                edits.append(Edit("change", version, "ConDeposited", fields) if fields else Edit("drop", version))
+            for version in rng.choices(range(len(history)), k=rng.randint(0, 2)):
+                history[version].append(-1)
+                edits.insert(rng.randint(0, len(edits)), Edit("insert", version, "ConWithdrawn", '{"cents": 1}'))
+            balance, failed_at = 0, None
+            for version, cents in ((version, cents) for version, some in enumerate(history) for cents in some):
+                balance += cents
+                if balance < 0 and failed_at is None:
+                    failed_at = version
+            result = await replayed(*edits)
+            if failed_at is None:
+                assert result.state.cents == balance
+                assert [(each.old, each.new) for each in result.differences] == [(4, balance)] * (balance != 4)
+            else:
+                failures += 1
+                assert (result.state, result.failed_version) == (None, failed_at)
+        assert 10 < failures < 90
+        with pytest.raises(ConfigurationError, match="no field 'cent'"):
+            await replayed(Edit("change", 1, "ConDeposited", '{"cents": 1, "cent": 2}'))
+        assert await last_sequence(store, "con-account/edited") == len(amounts)
+        assert await account.deposit(0) == 4
+
+
+async def test_the_slider_replays_few_events_once_it_has_been_further():
+    async with ActorSystem(shards=1) as system:
+        store, name = system.store, "con-account/long"
+        for _ in range(12):
+            await system.get(ConAccount, "long").deposit(1, "same", times=1000)
+        await store.delete_snapshots(name)
+        replayer, read_events, read = Replayer(store), store.read_events, []
+
+        async def counting(stream, *, after, limit):
+            page = await read_events(stream, after=after, limit=limit)
+            read.extend(page.sequences)
+            return page
+
+        store.read_events = counting
+        assert (await replayer.state_at(ACCOUNT, name, 12_000)).cents == 12_000
+        for version in (7_499, 1, 5_000, 5_001, 0, 10_001):
+            read.clear()
+            timeline = await read_timeline(store, replayer, name, ACCOUNT, version=version, events=3)
+            assert timeline.state.cents == version
+            assert len(read) < 2_500
+        assert [(each.path, each.old, each.new) for each in timeline.events[-1].changes] == [
+            (("cents",), 10_000, 10_001),
+            (("notes", "same", "cents"), 10_000, 10_001),
+            (("notes", "same", "times"), 10_000, 10_001),
+        ]
+
+        # Another history under the same name, as after a restore, must not get the checkpoints of the first.
+        async with ActorSystem(shards=1) as restored:
+            await restored.get(ConAccount, "long").deposit(2, times=3000)
+            replayer._store = restored.store
+            assert (await replayer.state_at(ACCOUNT, name, 2_600)).cents == 5_200
+
+
+async def test_the_clusters_activity_adds_up_nodes_and_remembers_one_that_has_gone(monkeypatch):
+    now = SimpleNamespace(slot=1000)
+    monkeypatch.setattr(cluster, "time", SimpleNamespace(time=lambda: now.slot * SAMPLE_S))
+    samples = {
+        "a": [Sample(slot, 5.0, commands=50, latencies=[(0.0, 0.001, 50)]) for slot in (999, 1000)],
+        "b": [Sample(999, 2.5, commands=50, latencies=[(0.0, 0.001, 40), (0.1, 0.2, 10)])],
+    }
+
+    async def fetch(_, node):
+        node.samples |= {sample.slot: sample for sample in samples[node.member.name]}
+
+    activity = ClusterActivity(SimpleNamespace(secret=b"secret"))
+    activity._fetch = fetch
+    a, b = (MemberView(name, name, "", "", "port", "up") for name in samples)
+    await activity.refresh([a, b])
+    (point,) = activity.points()
+    assert point.commands_per_s == 30
+    assert percentile([point], 0.45) == pytest.approx(0.0005)
+    assert percentile([point], 0.95) == pytest.approx(0.15)
+    await activity.refresh([a])
+    assert [point.commands_per_s for point in activity.points()] == [30, 10]
+    now.slot += 200
+    await activity.refresh([a])
+    assert list(activity.nodes) == ["a"]
+
+
+def test_a_projection_is_stalled_only_if_it_is_behind_and_does_not_move(monkeypatch):
+    looks = deque([(0, 10, 0), (100, 10, 5), (110, 10, 9), (131, 10, 9), (140, 15, 4), (300, 19, 0)])
+    monkeypatch.setattr("actorkit._node.console.lag.time", SimpleNamespace(monotonic=lambda: looks[0][0]))
+    watch, seen = LagWatch(None, list), []
+    while looks:
+        _, position, behind = looks[0]
+        watched = watch._look("db", ProjectionRow("p", 1, "complete", True, position, 0, ""), Lag(behind, None))
+        watch._watched = {("db", "p", 1): watched}
+        seen.append((watched.status, watched.trend))
+        looks.popleft()
+    assert seen == [
+        ("running", ""),
+        ("running", ""),
+        ("running", "growing"),
+        ("stalled", "growing"),
+        ("running", "shrinking"),
+        ("running", ""),
+    ]
+
+
+async def test_viewers_share_a_result_for_longer_the_slower_its_query_is(monkeypatch):
+    now, loads = SimpleNamespace(s=0.0), []
+    monkeypatch.setattr(caching, "time", SimpleNamespace(monotonic=lambda: now.s))
+
+    async def load():
+        loads.append(now.s)
+        await asyncio.sleep(0)
+        now.s += 0.1
+        return len(loads)
+
+    cached = caching.Cached(load)
+    assert await asyncio.gather(cached.get(), cached.get()) == [1, 1]
+    now.s = 19
+    assert await cached.get() == 1
+    now.s = 21
+    assert await cached.get() == 2
+    cached.clear()
+    assert await cached.get() == 3
