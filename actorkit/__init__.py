@@ -24,7 +24,9 @@ from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.version import __version__ as __version__
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
+from actorkit.actor.settings import ActorSettings
 from actorkit.cluster.member import Member
+from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import (
     ActorFailed,
     ActorkitError,
@@ -42,6 +44,7 @@ from actorkit.errors import (
     Unanswered,
     Unavailable,
 )
+from actorkit.journal.settings import ArchiveSettings, PostgresSettings, SqliteSettings, WriterSettings
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.call_context import context, current_context
 from actorkit.persistence.commands import command, query
@@ -51,14 +54,20 @@ from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_each, by_range, by_window
 from actorkit.persistence.overload.retries import RetryBudget
 from actorkit.persistence.published import published
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.state_actor import StateActor
 from actorkit.persistence.update import Update
 from actorkit.readmodel.presence import Presence
+from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
+from actorkit.remoting.settings import RemotingSettings
+from actorkit.sharded.settings import ShardedSettings
 from actorkit.sharding.event_envelope import EventEnvelope
+from actorkit.sharding.settings import ShardingSettings
 from actorkit.transactions.api import atomically
 from actorkit.transactions.function_run import Reply, Transaction
+from actorkit.wire.frames import WireSettings
 from actorkit.workflow.attempt.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.attempt.hooks import StepAttempt, StepHook, step_attempt, step_hook
 from actorkit.workflow.attempt.retries import Retry
@@ -70,6 +79,7 @@ from actorkit.workflow.names import workflow_named
 from actorkit.workflow.output import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run, current_run, in_workflow
+from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:
@@ -109,11 +119,14 @@ __all__ = [
     "Actor",
     "ActorFailed",
     "ActorRef",
+    "ActorSettings",
     "ActorSystem",
     "ActorkitError",
+    "ArchiveSettings",
     "CallError",
     "CallOutcome",
     "Client",
+    "ClusterSettings",
     "Cron",
     "Debounce",
     "Deleted",
@@ -131,10 +144,14 @@ __all__ = [
     "Override",
     "Part",
     "Past",
+    "PersistenceSettings",
     "PersistentActor",
+    "PostgresSettings",
     "Presence",
+    "ReadModelSettings",
     "Received",
     "Rejected",
+    "RemotingSettings",
     "Reply",
     "Request",
     "Retry",
@@ -148,6 +165,9 @@ __all__ = [
     "Schedule",
     "Sealed",
     "ShardedActor",
+    "ShardedSettings",
+    "ShardingSettings",
+    "SqliteSettings",
     "State",
     "StateActor",
     "StepAttempt",
@@ -160,9 +180,12 @@ __all__ = [
     "Update",
     "Vault",
     "View",
+    "WireSettings",
     "Worker",
     "Workers",
     "Workflow",
+    "WorkflowSettings",
+    "WriterSettings",
     "Writes",
     "added",
     "applies",

@@ -20,7 +20,7 @@ class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     Replace only the groups that you need::
 
-        from actorkit.sharding.settings import ShardingSettings
+        from actorkit import ShardingSettings, SystemSettings
 
         SystemSettings(sharding=ShardingSettings(passivate_after_s=600))
     """

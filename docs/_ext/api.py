@@ -36,7 +36,12 @@ _GROUPS = {
         Limit Rule Debounce Schedule Cron Workers Worker
     """,
     "Retries and many calls": "with_retries call_many CallOutcome RetryBudget",
-    "Running a node": "ActorSystem SystemSettings run system_from_config Client Member tune_gc",
+    "Running a node": "ActorSystem run system_from_config Client Member tune_gc",
+    "Settings": """
+        SystemSettings PersistenceSettings ShardingSettings WorkflowSettings ClusterSettings ReadModelSettings
+        ShardedSettings ActorSettings WriterSettings RemotingSettings WireSettings
+        SqliteSettings PostgresSettings ArchiveSettings
+    """,
     "Errors": """
         ActorkitError CallError Rejected IdempotencyKeyReused HandlerFailed ActorFailed Overloaded Unavailable
         OutcomeUnknown StepFailed HoldRun RunCancelled RunTerminated RunEnded Unanswered

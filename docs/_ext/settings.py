@@ -11,9 +11,10 @@ from typing import Any
 
 import msgspec
 
-from actorkit import SystemSettings
+import actorkit
 from actorkit.cli.member_config import setting_groups
-from docs._ext.library import modules, prose, summary, table
+from actorkit.http import ApiSettings
+from docs._ext.library import prose, summary, table
 
 
 def _is_settings(cls: object) -> bool:
@@ -61,7 +62,7 @@ def _sections(cls: type, path: str, key: str, seen: set[type]) -> Iterator[str]:
         else:
             text = prose(text)
         rows.append((f"`{name}`", shown(name, default) if written else "required", text))
-    module = "actorkit" if cls is SystemSettings else cls.__module__
+    module = "actorkit" if cls.__name__ in actorkit.__all__ else cls.__module__.removesuffix(".settings")
     place = f" It is the value of `{path}`." if path else ""
     if key:
         place += f" In the file, its table is `[{key}]`."
@@ -76,8 +77,5 @@ def markdown() -> str:
     parts = []
     for key, group in setting_groups(with_projection=True):
         parts += _sections(type(group), "", ".".join(key), seen)
-    for module in modules():
-        for cls in list(vars(module).values()):
-            if _is_settings(cls) and cls.__module__ == module.__name__:
-                parts += _sections(cls, "", "", seen)
+    parts += _sections(ApiSettings, "", "", seen)
     return "\n\n".join(parts)

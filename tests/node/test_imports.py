@@ -7,9 +7,12 @@ import sys
 import tomllib
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
+import actorkit
+from actorkit import PostgresSettings, RemotingSettings, SqliteSettings, SystemSettings
 from actorkit._util.extras import EXTRAS, missing_package
 from actorkit.cli.main import COMMANDS, main
 
@@ -129,6 +132,12 @@ def test_the_command_describes_itself_without_loading_the_api(option):
     assert done.stdout.split() == CliRunner().invoke(main, [option], prog_name="actorkit").output.split()
 
 
+def test_the_package_runs_the_command_line_as_a_module():
+    output = subprocess.check_output([sys.executable, "-m", "actorkit", "--help"], text=True)
+    assert output.startswith("Usage: actorkit [OPTIONS] COMMAND")
+    assert [name for name in COMMANDS if f"  {name} " not in output] == []
+
+
 @pytest.mark.slow
 def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
     loaded = modules_printed_by(RUN_A_NODE, tmp_path, "sqlite:///j.db", "127.0.0.1:0", "since the start")
@@ -152,6 +161,15 @@ def test_a_plain_node_on_postgresql_imports_only_what_it_needs(tmp_path, postgre
     # structlog imports rich.
     assert loaded & SLOW <= {"aiohttp", "asyncpg", "pycrdt", "rich", "structlog"}
     assert loaded & {"click", "cryptography", "obstore", "opentelemetry", "pydantic", "sqlite3"} == set()
+
+
+@pytest.mark.parametrize("group", [SystemSettings(), SqliteSettings(), PostgresSettings(), RemotingSettings()])
+def test_each_class_of_settings_is_exported_beside_system_settings(group):
+    classes = {type(value) for value in (group, *msgspec.structs.astuple(group))}
+    settings = {cls.__name__: cls for cls in classes if cls.__name__.endswith("Settings")}
+    assert len(settings) > 1
+    assert settings.keys() <= set(actorkit.__all__)
+    assert {name: getattr(actorkit, name) for name in settings} == settings
 
 
 def test_the_table_of_commands_agrees_with_the_commands():
