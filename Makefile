@@ -1,4 +1,4 @@
-# make help lists the targets. Everything is installed into $(VENV); nothing outside this directory is touched.
+# make help lists the common targets. Everything is installed into $(VENV); nothing outside this directory is touched.
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
@@ -32,9 +32,6 @@ WORKERS ?= 2
 # Many slow tests wait for processes, leases and disks, so it takes three workers to keep two cores busy.
 # Each test then takes longer, so test-slow also allows it more time.
 SLOW_WORKERS ?= $(if $(filter 2,$(WORKERS)),3,$(WORKERS))
-# Any value makes test-pythons and test-compiled also run the repeats that the release check leaves out.
-REPEATS ?=
-WITH_REPEATS := $(if $(REPEATS),--repeats)
 PYTEST_ARGS ?=
 # The seed of `make test-long`: a fresh one, unless you pass one to repeat a run.
 ifndef SEED
@@ -53,54 +50,32 @@ NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 # The parts that install come first, so that a slow install shortens all later parts and starves none.
-LONG := test-newest test-lowest test-repeats test-system nemesis test-seeds
+LONG := test-newest test-lowest test-system nemesis test-seeds
 # The tests that .ci/run leaves to .ci/release. pyproject.toml describes the markers.
 RELEASE_CHECK := (heavy or old_release or mutation)
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
+FOLDERS_ON_OUTER_PYTHONS := test-folders-on-$(OLDEST) test-folders-on-$(NEWEST)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-core test-slow test-long $(LONG) coverage simulate check docs reference bench bench-release compare plots format lock clean
+.PHONY: help run test test-slow test-long $(LONG) coverage simulate check docs reference bench bench-release compare plots format lock clean
 .PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
 .PHONY: check-source check-mypy check-pyright
-.PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
+.PHONY: environments test-pythons $(ON_EACH_PYTHON) $(FOLDERS_ON_OUTER_PYTHONS) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
-	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
-	@echo 'make check        run ruff, mypy, pyright, import-linter, and the checks of the released API and the reference'
-	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
-	@echo 'make reference    write the generated pages of docs/reference again, from the code'
-	@echo 'make test         run the fast tests: each feature and guarantee, in a few minutes (PYTEST_ARGS="-k gate" selects some)'
-	@echo 'make test-core    run the fast and thorough tests of the core: entities, the cluster, the read model and the journal'
-	@echo 'make test-slow    run the thorough and slow tests: edge cases, real processes, PostgreSQL, browsers, sweeps'
-	@echo 'make test-heavy   run the tests that take too much time for each change'
-	@echo 'make test-old-releases continue the data of the releases before the previous one, and keep their nodes out'
-	@echo 'make test-mutations break the product on purpose, and check that the tests notice'
-	@echo 'make test-outer-pythons test the details of CPython on $(OLDEST) and $(NEWEST)'
-	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
-	@echo 'make test-compiled run the tests of the compiled modules on the compiled form'
-	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
-	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
-	@echo 'make budgets      store these costs as the budgets that the tests enforce'
-	@echo 'make test-long    run a sample of the next six targets (LONG_MINUTES=$(LONG_MINUTES)); alone, each runs whole'
-	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
-	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that the release check leaves out'
-	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
-	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
-	@echo 'make test-newest  run all but the long tests with the newest dependency versions'
-	@echo 'make test-lowest  run all but the long tests with the lowest versions that pyproject.toml allows'
-	@echo 'make coverage     report line and branch coverage per package'
-	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
-	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
-	@echo 'make bench-release  compare the CPU time with that of the previous release (BENCH_ARGS="--against 0.5.0")'
-	@echo 'make compare      measure actorkit beside its peers and rewrite docs/benchmarks.md (COMPARE_ARGS="pekko" selects some)'
-	@echo 'make plots        redraw the pictures of docs/tutorials/analytics.md from a replay of all bookings'
-	@echo 'make format       format the code and apply the fixes that ruff offers'
-	@echo 'make lock         write the newest versions of all dependencies into $(LOCK)'
-	@echo 'make clean        remove the environment, caches and build results (journals stay)'
+	@echo 'make run        start the capacity service (NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL))'
+	@echo 'make test       run the fast tests (PYTEST_ARGS="-k gate" selects some)'
+	@echo 'make test-slow  run the tests of edge cases, real processes, PostgreSQL and the browser'
+	@echo 'make check      run ruff, mypy, pyright, import-linter, and the checks of the released API and the reference'
+	@echo 'make format     format the code, and apply the fixes that ruff offers'
+	@echo 'make docs       build the manual into build/docs/html'
+	@echo 'make bench      measure actorkit against its baselines (BENCH_ARGS="latency recovery" selects some)'
+	@echo 'make clean      remove the environment, caches and build results (journals stay)'
 	@echo
-	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.11 or newer) VENV=$(VENV) NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL)'
+	@echo 'docs/contributing names the targets for releases and special changes.'
+	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.11 or newer) VENV=$(VENV)'
 
 run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
@@ -108,9 +83,6 @@ run: $(VENV)/.ready-to-run
 # docs/contributing/tests.md describes the tiers. PYTHONHASHSEED fixes the iteration order of sets.
 test: $(VENV)/.ready-to-test
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) --fast $(PYTEST_ARGS)
-
-test-core: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not $(RELEASE_CHECK) and not long' --marked=core $(PYTEST_ARGS)
 
 test-slow: MARKERS := (thorough or slow) and not $(RELEASE_CHECK)
 test-heavy: MARKERS := heavy
@@ -120,27 +92,30 @@ test-slow test-heavy test-old-releases test-mutations: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '$(MARKERS) and not long' $(PYTEST_ARGS)
 
 # pyproject.toml describes the markers that --marked selects.
-test-python-$(OLDEST): MORE := --marked=oldest_python
-test-python-$(NEWEST): MORE := --marked=newest_python
 # Hypothesis draws other inputs on each Python, so its tests would be a new search.
 $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated $(MORE_TERMS)' \
-		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(MORE) $(WITH_REPEATS) $(SAMPLE) $(PYTEST_ARGS)
+		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(PYTEST_ARGS)
+
+# These folders depend most on asyncio and msgspec, and take too long to be marked each_python.
+$(FOLDERS_ON_OUTER_PYTHONS): test-folders-on-%: $(ENVIRONMENTS)/%/.ready
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated and not each_python' \
+		--junitxml=$(ENVIRONMENTS)/folders-$*.xml tests/actor tests/costs tests/persistence/test_*.py tests/workflow $(PYTEST_ARGS)
 
 # The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions and (not slow or even_if_slow)' \
-		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(WITH_REPEATS) $(SAMPLE) $(PYTEST_ARGS)
+		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(PYTEST_ARGS)
 
 test-pythons:
 	$(MAKE) --jobs $(WORKERS) environments
-	$(MAKE) --keep-going $(ON_EACH_PYTHON) test-dependencies
+	$(MAKE) --keep-going $(ON_EACH_PYTHON) $(FOLDERS_ON_OUTER_PYTHONS) test-dependencies
 
 environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
 
-# The part of test-pythons that runs for each change. The empty MORE leaves only the tests that are marked each_python.
+# The part of test-pythons that runs for each change.
 test-outer-pythons: outer-environments
-	$(MAKE) --keep-going MORE= MORE_TERMS='and not $(RELEASE_CHECK)' test-python-$(OLDEST) test-python-$(NEWEST)
+	$(MAKE) --keep-going MORE_TERMS='and not $(RELEASE_CHECK)' test-python-$(OLDEST) test-python-$(NEWEST)
 
 outer-environments: $(ENVIRONMENTS)/$(OLDEST)/.ready $(ENVIRONMENTS)/$(NEWEST)/.ready
 
@@ -162,12 +137,12 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
 	@touch $@
 
-COMPILED_TESTS ?= --marked=compiled $(WITH_REPEATS)
+COMPILED_TESTS ?= --marked=compiled
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml requirements.lock $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
 		-m 'not long and (not slow or even_if_slow)' \
-		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(SAMPLE) $(PYTEST_ARGS)
+		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs $(COSTS_ARGS)
@@ -177,14 +152,12 @@ budgets: $(VENV)/.ready-to-develop
 
 # test-long sets LONG_END, a Unix time. Each part gets a percentage of the time that is left when its tests start.
 test-newest test-lowest: SHARE := 12
-$(ON_EACH_PYTHON) test-dependencies: SHARE := 4
-test-compiled: SHARE := 8
 test-system nemesis: SHARE := 20
 test-seeds: SHARE := 100
 ifdef LONG_END
 SHARE_S = ($(LONG_END) - $$(date +%s)) * $(SHARE) / 100
 SAMPLE = --sample-until=$$(($$(date +%s) + $(SHARE_S))) --sample-seed=$(SEED) \
-	--sample-command='make $@ SEED=$(SEED)$(if $(REPEATS), REPEATS=1)'
+	--sample-command='make $@ SEED=$(SEED)'
 # The two searches stop by themselves. Each gets whole minutes, and at least one.
 MINUTES = $$(($(SHARE_S) < 60 ? 1 : $(SHARE_S) / 60))
 SYSTEM_MINUTES = $(MINUTES)
@@ -201,9 +174,6 @@ test-long:
 test-seeds: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) --timeout 1200 -m 'long or randomized' \
 		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(SAMPLE) $(PYTEST_ARGS)
-
-test-repeats:
-	$(MAKE) --keep-going REPEATS=1 test-pythons test-compiled
 
 test-system: $(VENV)/.ready-to-develop
 	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long $(SYSTEM_TESTS) \

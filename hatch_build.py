@@ -1,6 +1,21 @@
 """The optional build hook that compiles modules with mypyc. pyproject.toml lists them, and `make wheel` enables it.
 
 hatch-mypyc cannot be used, because it takes the wheel's ``sources`` entry for the root of the package.
+
+`make test-compiled` runs the tests marked ``compiled`` on the wheel, and ``COMPILED_TESTS=tests`` all fast and thorough
+ones. Give every new branch such a test. In a compiled module:
+
+- Annotations are checked at run time. Declare a value from a user as ``Any`` or ``object`` until it is validated, and
+  a callback's result as ``object``.
+- Define nothing public, no ``msgspec.Struct``, and no subclass of an abstract or built-in class.
+- Do not recurse over a user's value. There is no recursion limit, so the process would crash.
+- Set ``__cause__`` instead of writing ``raise ... from``, which mypyc ignores.
+- Do not call ``vars()`` on a class, assign ``A | B`` of classes to a variable, or index ``bytes`` with a ``slice``
+  object. All three compile, and then fail.
+- After ``if x.field is None``, mypyc assumes that no call changes the field, and raises ``TypeError`` if one has. Read
+  it again through a method.
+- Give a class ``@mypyc_attr(allow_interpreted_subclasses=True)`` if a module that is not compiled derives from it.
+- Patches have no effect. Mark a test that needs one ``@pytest.mark.pure``.
 """
 
 from __future__ import annotations

@@ -5,8 +5,6 @@ line ends the last stage. Each REPORT is the JUnit file of one run of pytest.
 
 A test may skip itself if the platform cannot run it ("platform: ...") or if the journal under test does not promise the
 behaviour ("not durable"). Any other reason, such as a missing server or browser, fails the build.
-
-A test over its limit of CPU time is listed, and fails nothing. ``tests/support/cpu_time.py`` finds those tests.
 """
 
 from __future__ import annotations
@@ -52,19 +50,6 @@ def print_test_times(reports: dict[str, ElementTree.ElementTree]) -> None:
     print()
 
 
-def print_heavy_tests(reports: dict[str, ElementTree.ElementTree]) -> None:
-    lines = []
-    for report in reports.values():
-        for case in report.iter("testcase"):
-            excess = case.find("properties/property[@name='cpu_over_limit']")
-            if excess is not None:
-                lines.append(f"too heavy: {name_of(case)}: {excess.get('value')}")
-    if lines:
-        print(
-            *lines, "Make each test lighter, or mark it `heavy`. docs/contributing/tests.md has the rules.\n", sep="\n"
-        )
-
-
 def name_of(case: ElementTree.Element) -> str:
     return f"{case.get('classname')}::{case.get('name')}"
 
@@ -73,7 +58,6 @@ def main(stages: Path, paths: list[Path]) -> int:
     reports = {path.stem: ElementTree.parse(path) for path in paths if path.exists()}
     print_stages(stages)
     print_test_times(reports)
-    print_heavy_tests(reports)
     passed = failed = skipped = left_out = 0
     for path in paths:
         if path.stem not in reports:

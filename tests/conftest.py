@@ -15,7 +15,6 @@ import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from actorkit import logs
-from tests.support.cpu_time import CpuTime
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.leases import long_lease
@@ -50,7 +49,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
     parser.addoption("--fast", action="store_true", help="collect only the tests of `make test`")
     parser.addoption("--marked", action="append", metavar="MARKER", help="collect only the tests with such a marker")
-    parser.addoption("--repeats", action="store_true", help="let --marked count the markers with repeat=True")
     parser.addoption("--sample-until", type=float, metavar="UNIX_TIME", help="run only the tests that fit until then")
     parser.addoption("--sample-seed", type=int, default=1, help="the seed of the order of a sample")
     parser.addoption("--sample-command", default="make", help="the command of make that repeats a test of the sample")
@@ -59,11 +57,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("timeout"):
         config.pluginmanager.register(Hangs())
-    config.pluginmanager.register(CpuTime())
     if config.getoption("fast"):
         config.pluginmanager.register(FastTier())
     if config.getoption("marked"):
-        config.pluginmanager.register(Selection(config.getoption("marked"), repeats=config.getoption("repeats")))
+        config.pluginmanager.register(Selection(config.getoption("marked")))
     until_s = config.getoption("sample_until")
     if until_s is not None:
         config.pluginmanager.register(Sample(until_s, config.getoption("sample_seed")))

@@ -15,9 +15,6 @@ from actorkit import logs
 from actorkit.actor import Actor, ActorRuntime
 from actorkit.clock import SystemClock
 from tests.support.loops import VirtualLoop
-from tests.support.selection import folder_marks
-
-pytest_itemcollected = folder_marks(pytest.mark.core, pytest.mark.newest_python, pytest.mark.oldest_python(repeat=True))
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:

@@ -78,7 +78,6 @@ def test_in_kubernetes_prometheus_finds_every_pod():
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.heavy_cases("compose")
 @pytest.mark.parametrize("platform", ENVIRONMENTS)
 async def test_prometheus_scrapes_a_node_with_the_token_and_not_without(platform, postgres, tmp_path):

@@ -27,7 +27,7 @@ import pytest
 
 from tests.catalogue.listing import BEFORE_RESTART, CALLS, PROGRAMS, Program, all_programs
 
-pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(40), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 PROJECT = Path(__file__).parents[2]
 CATALOGUE = all_programs()

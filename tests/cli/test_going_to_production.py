@@ -106,7 +106,6 @@ class Site:
         return {entry["id"]: entry["value"] for entry in self.request("/item/sales")["entries"]}
 
 
-@pytest.mark.cpu_max_s(50)
 @pytest.mark.timeout(600)
 def test_from_an_empty_folder_to_a_rolling_deploy(postgres, tmp_path):
     nginx = required("nginx")

@@ -49,7 +49,6 @@ def test_a_node_runs_the_modules_of_the_current_directory_until_sigterm(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.heavy
-@pytest.mark.cpu_max_s(15)
 def test_a_drained_node_hands_its_shards_to_another(tmp_path: Path) -> None:
     write_shop(tmp_path)
     with started([*ACTORKIT, "node", "shop/domain.py", "--name", "n1", "--shards", "8", *JOURNAL], tmp_path) as first:

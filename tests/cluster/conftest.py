@@ -1,7 +1,3 @@
-import pytest
-
 from tests.support.loops import virtual_time
-from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.core)
 pytest_asyncio_loop_factories = virtual_time()

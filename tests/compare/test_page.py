@@ -31,7 +31,6 @@ def light(p50_ms, p99_ms, slowest_ms=20):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(15)
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     write_page(json.loads(RESULTS.read_text()), tmp_path)
     for page in (PAGE, DETAILS_PAGE, METHOD_PAGE, PLANNING_PAGE, README, REPORT_PAGE):
@@ -80,7 +79,6 @@ def mark_actorkit_rates(results):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(15)
 def test_the_rate_of_actorkit_under_a_load_stands_only_once(tmp_path):
     results = json.loads(RESULTS.read_text())
     published, again = mark_actorkit_rates(results)

@@ -2,7 +2,7 @@ import pytest
 
 from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.compiled(repeat=True), pytest.mark.even_if_slow)
+pytest_itemcollected = folder_marks(pytest.mark.compiled, pytest.mark.even_if_slow)
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

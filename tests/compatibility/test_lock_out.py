@@ -66,7 +66,6 @@ def heartbeat_of(name, *supports, **labels):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize(
     "release",
     [*(pytest.param(each, marks=pytest.mark.old_release) for each in ("0.1.1", "0.4.0")), "0.8.0"],

@@ -15,7 +15,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.cpu_max_s(50)
 @pytest.mark.long_cases("*-sqlite")
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 @pytest.mark.parametrize("version", [PREVIOUS_RELEASE])

@@ -26,7 +26,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 async def test_tickets_return_to_either_release_and_from_either_even_if_the_call_is_lost(
     tmp_path, url, monkeypatch, release

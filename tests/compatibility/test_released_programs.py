@@ -18,7 +18,6 @@ def code_of(page):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(60)
 @pytest.mark.timeout(900)
 def test_a_reader_can_follow_the_manual_of_the_previous_release(tmp_path):
     manual = unpack_release(PREVIOUS_RELEASE, tmp_path / "release") / "docs"

@@ -239,7 +239,6 @@ for last in count():
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.skipif(not hasattr(signal, "SIGKILL"), reason="platform: kills a process")
 async def test_a_kill_at_any_point_loses_nothing(old):
     before = dump(old)

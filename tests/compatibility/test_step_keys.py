@@ -91,7 +91,6 @@ async def test_open_steps_keep_their_keys_through_an_upgrade(released, tmp_path)
     assert await keys(PROJECT, url, "keep finish reused new") == begun
 
 
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.long_cases("0.3.0")
 @pytest.mark.parametrize("version", with_previous("0.3.0", "0.4.0", "0.7.0"))
 async def test_open_steps_keep_their_scoped_keys_through_an_upgrade_and_a_supported_rollback(tmp_path, version):

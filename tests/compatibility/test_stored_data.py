@@ -9,7 +9,7 @@ import pytest
 
 from tests.compatibility.history import JOURNALS, PROJECT, unpack_data
 
-pytestmark = [pytest.mark.thorough, pytest.mark.cpu_max_s(20)]
+pytestmark = pytest.mark.thorough
 
 
 def run(release, *arguments, **environment):

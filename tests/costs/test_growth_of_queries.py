@@ -184,7 +184,6 @@ def costs_at(size):
     return costs
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize("when", ["first after the fill", "after many changes"])
 @pytest.mark.parametrize("query", QUERIES)
 def test_a_query_costs_what_it_returns(query, when):

@@ -15,7 +15,6 @@ from tests.docs.pages import blocks, save_files, shell
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.cpu_max_s(12)
 def test_a_restore_goes_back_to_the_backup(tmp_path):
     save_files("quickstart.md", tmp_path)
     lines = "".join(blocks("how-to/back-up.md", "sh")).replace("shop.db", "pools.db").splitlines()
@@ -25,7 +24,6 @@ def test_a_restore_goes_back_to_the_backup(tmp_path):
     assert shell("python main.py", tmp_path) == "free: 2\n"
 
 
-@pytest.mark.cpu_max_s(15)
 def test_the_guides_roles_back_up_and_restore_in_place_and_a_node_creates_no_journal(postgres, tmp_path):
     def url(role):
         return postgres.url.replace("user=postgres", f"user={role}")

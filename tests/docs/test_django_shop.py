@@ -85,7 +85,6 @@ def test_its_tests_pass_under_pytest_django(project):
     assert "10 passed" in done.stdout
 
 
-@pytest.mark.cpu_max_s(30)
 def test_a_failed_request_takes_nothing_and_a_kill_between_the_commits_loses_nothing(project):
     project.run("django", "migrate", "--run-syncdb")
     node = project.start_node()

@@ -129,7 +129,6 @@ def shop(new_shop):
     return shop
 
 
-@pytest.mark.cpu_max_s(30)
 @pytest.mark.timeout(600)
 def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_backup(shop, new_shop):
     node = shop.start_node()
@@ -283,7 +282,6 @@ def test_no_row(deliver):
 """
 
 
-@pytest.mark.cpu_max_s(30)
 def test_an_order_takes_stock_only_if_its_outer_transaction_commits(shop):
     shop.start_node()
     shop.shell(MOVE_IN)

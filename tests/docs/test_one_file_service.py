@@ -64,7 +64,6 @@ async def watch(command, *, until_free):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
 async def test_a_reader_buys_abandons_a_hold_kills_the_node_and_adds_another(tmp_path):
     (tmp_path / "simple.py").write_text(PROGRAM)

@@ -49,7 +49,6 @@ def test_the_aiohttp_application_is_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(20)
 def test_a_copy_installs_with_the_wheel_passes_its_tests_and_serves(tmp_path: Path) -> None:
     copy = shutil.copytree(STARTER, tmp_path / "copy")
     project = tomllib.loads((copy / "pyproject.toml").read_text())["project"]
@@ -126,7 +125,6 @@ def add_a_pen(ports: list[int]) -> int | None:
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(20)
 def test_the_shop_loses_no_request_in_a_restart(tmp_path: Path) -> None:
     required("curl")
     shutil.copytree(STARTER, tmp_path, dirs_exist_ok=True)

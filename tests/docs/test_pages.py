@@ -14,7 +14,6 @@ PAGES = sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md"))
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize("page", [page for page in PAGES if f"\n{RUN}\n" in text_of(page)])
 def test_a_reader_can_follow_the_page(page, tmp_path):
     follow(text_of(page), tmp_path)

@@ -20,7 +20,6 @@ PAGES = (
 )
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize("seeds", [3, pytest.param(20, marks=pytest.mark.long)])
 def test_the_tests_on_the_pages_pass(tmp_path, sim_seed, seeds):
     for page in PAGES:

@@ -59,7 +59,6 @@ async def sold(session: aiohttp.ClientSession, buyers: int) -> list[int]:
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(20)
 async def test_four_workers_of_uvicorn_are_one_box_office(tmp_path: Path) -> None:
     (tmp_path / "tickets.py").write_text(TICKETS)
     port = free_port()

@@ -427,7 +427,6 @@ EXAMPLES_ON_POSTGRES = slow_after(0, [15, 40], long_after=1)
 """Each example creates at least one schema, so CI runs fewer of them."""
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.heavy_cases("100-15")
 @pytest.mark.parametrize("examples", EXAMPLES_ON_POSTGRES)
 @pytest.mark.parametrize("streams_cached_max", [2, 100])

@@ -27,6 +27,8 @@ def test_protocol_logic_calls_nothing_impure() -> None:
         path = PROJECT / module.replace(".", "/")
         files = sorted(path.rglob("*.py")) if path.is_dir() else [path.with_suffix(".py")]
         for file in files:
+            if file.parent.name in ("erasure", "user_code"):  # .importlinter exempts them too
+                continue
             found += [
                 f"{file.relative_to(PROJECT)}:{node.lineno} calls {ast.unparse(node.func)}"
                 for node in ast.walk(ast.parse(file.read_text()))

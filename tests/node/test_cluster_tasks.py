@@ -96,7 +96,6 @@ async def test_fences_rise_through_a_copy_to_postgresql(tmp_path, postgres):
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.short_lease
 def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_path, monkeypatch):
     save_files("how-to/cluster-tasks.md", tmp_path)

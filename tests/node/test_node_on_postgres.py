@@ -18,7 +18,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 PURSES = 20
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.verifies("P17")
 async def test_nothing_that_was_acknowledged_is_lost_when_the_server_is_killed(postgres: PostgresServer) -> None:
     schema = postgres.new_schema()

@@ -146,7 +146,6 @@ async def test_every_accepted_backup_restores_on_every_server(
         await check_restores(source, tmp_path, server_of(target))
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize("version", [14, *(pytest.param(each, marks=pytest.mark.long) for each in VERSIONS[1:])])
 async def test_a_backup_of_0_3_0_restores_without_client_programs(server_of, tmp_path, monkeypatch, version):
     subprocess.run(["tar", "-xf", "backup.tar"], cwd=unpack_data("0.3.0", tmp_path), check=True)  # noqa: ASYNC221

@@ -6,11 +6,5 @@ from tests.support.selection import folder_marks
 
 SUBPACKAGES = ("erasure/*", "overload/*", "user_code/*")
 
-pytest_itemcollected = folder_marks(
-    pytest.mark.core,
-    pytest.mark.compiled,
-    pytest.mark.oldest_python,
-    pytest.mark.newest_python(repeat=True),
-    except_in=SUBPACKAGES,
-)
+pytest_itemcollected = folder_marks(pytest.mark.compiled, except_in=SUBPACKAGES)
 pytest_asyncio_loop_factories = virtual_time(except_in=("*sqlite*", *SUBPACKAGES))

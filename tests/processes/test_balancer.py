@@ -174,7 +174,6 @@ async def nodes_that_share(request):
     return Counter(node for nodes in await asyncio.gather(*(caller() for _ in range(96))) for node in nodes)
 
 
-@pytest.mark.cpu_max_s(15)
 async def test_an_api_gets_each_request_at_its_owner(tmp_path):
     async with running(Store, tmp_path) as site:
         assert {(await site.sell(id)).headers["Test-Node"] for id in IDS} == set(NODES)
@@ -198,7 +197,6 @@ async def test_an_api_gets_each_request_at_its_owner(tmp_path):
         assert {id: await site.stored(id) for id in IDS} == {id: site.sold[id] for id in IDS}
 
 
-@pytest.mark.cpu_max_s(15)
 async def test_the_capacity_service_gets_each_request_at_its_owner(tmp_path):
     async with running(Service, tmp_path) as site:
         requests = [

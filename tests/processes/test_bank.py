@@ -201,7 +201,6 @@ async def test_the_bank_on_sqlite_survives_a_hand_off_a_kill_and_a_freeze(tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(30)
 @pytest.mark.verifies("P24")
 async def test_the_bank_on_postgresql_survives_a_kill_and_a_fail_over(tmp_path):
     with running_pair() as pair:

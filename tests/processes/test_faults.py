@@ -25,7 +25,6 @@ LEASE_S = 3.0
 pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.mark.cpu_max_s(25)
 @pytest.mark.verifies("P3", "P11")
 async def test_a_node_that_is_killed_under_load_is_replaced_and_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:

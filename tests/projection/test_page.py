@@ -19,7 +19,6 @@ pytestmark = pytest.mark.slow
 PAGE = text_of("how-to/operate-projections.md")
 
 
-@pytest.mark.cpu_max_s(25)
 def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) -> None:
     save_files("how-to/sql-tables.md", tmp_path)
     for _ in range(2):

@@ -259,7 +259,6 @@ async def test_a_cluster_has_every_command_once_after_a_rolling_restart_and_a_ki
     assert_all_as_recomputed(driver, stream, report)
 
 
-@pytest.mark.cpu_max_s(20)
 @pytest.mark.verifies("P3", "P24")
 @pytest.mark.heavy_cases("holds")
 @pytest.mark.parametrize("shape", ["slots", "holds", "atomic"])

@@ -121,7 +121,6 @@ async def serve(chain, primary, tail, first, last):
     await chain.replicated(primary, tail)
 
 
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.timeout(300)
 async def test_switch_over_fail_over_and_fail_back_along_a_chain_of_three(chain):
     async with chain.node("db-a") as system:

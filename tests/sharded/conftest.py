@@ -6,9 +6,7 @@ from actorkit import ActorSystem
 from tests.persistence.kit import LoopClock
 from tests.sharded import actors, followed
 from tests.support.loops import virtual_time
-from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.core)
 pytest_asyncio_loop_factories = virtual_time(
     except_in=("test_callers", "test_followers_outside", "test_reminders_in_a_deploy")
 )

@@ -1,10 +1,6 @@
-import pytest
-
 from tests.support.loops import virtual_time
 from tests.support.node_fixtures import fresh_accounts, nodes  # noqa: F401
-from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.core)
 pytest_asyncio_loop_factories = virtual_time(
     except_in=("*sqlite*", "*process*", "test_following", "test_stuck_appends", "retention/*")
 )

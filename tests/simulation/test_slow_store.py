@@ -7,7 +7,7 @@ from actorkit.testing.simulation import Fault
 from actorkit.testing.simulation.search import attempt
 from tests.simulation.trials import CapacitySimulation
 
-pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(30)]
+pytestmark = pytest.mark.slow
 
 SLOW_S = 120.0
 OTHER_KINDS = ("crash", "leave", "pause", "partition", "store_unreachable", "lost_store_answers", "clock_rate")

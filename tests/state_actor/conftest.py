@@ -2,9 +2,6 @@ import pytest
 
 from actorkit.sharding.retention import latest_states
 from tests.sharding.retention.conftest import database, journal  # noqa: F401
-from tests.support.selection import folder_marks
-
-pytest_itemcollected = folder_marks(pytest.mark.core)
 
 
 @pytest.fixture

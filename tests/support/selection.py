@@ -1,4 +1,4 @@
-"""The options ``--fast``, ``--marked`` and ``--repeats``, with which the Makefile's targets choose their tests.
+"""The options ``--fast`` and ``--marked``, with which the Makefile's targets choose their tests.
 
 Unlike ``-m``, these options leave out a file before pytest imports it. Importing all files takes 20 seconds, and some
 need packages that only the development environment has. So a marker must be spelled out as ``pytest.mark.NAME``. For
@@ -75,15 +75,11 @@ class FastTier:
 
 
 class Selection:
-    """A plugin that keeps the tests with one of the markers. A marker with ``repeat=True`` counts only on request."""
+    """A plugin that keeps the tests with one of the markers."""
 
-    def __init__(self, markers: Sequence[str], *, repeats: bool) -> None:
+    def __init__(self, markers: Sequence[str]) -> None:
         self._markers = markers
-        self._repeats = repeats
-        spelling = rf"pytest\.mark\.({'|'.join(map(re.escape, markers))})\b"
-        if not repeats:
-            spelling += r"(?!\(repeat=True\))"
-        self._spelling = re.compile(spelling)
+        self._spelling = re.compile(rf"pytest\.mark\.({'|'.join(map(re.escape, markers))})\b")
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         files = [folder / "conftest.py" for folder in collection_path.parents if folder.is_relative_to(_TESTS)]
@@ -101,5 +97,4 @@ class Selection:
         items[:] = filter(self._selects, items)
 
     def _selects(self, item: pytest.Item) -> bool:
-        marks = [mark for mark in item.iter_markers() if mark.name in self._markers]
-        return any(self._repeats or not mark.kwargs.get("repeat") for mark in marks)
+        return any(mark.name in self._markers for mark in item.iter_markers())

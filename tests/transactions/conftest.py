@@ -2,4 +2,4 @@ import pytest
 
 from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.core, pytest.mark.compiled)
+pytest_itemcollected = folder_marks(pytest.mark.compiled)

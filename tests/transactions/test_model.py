@@ -52,7 +52,6 @@ class Model:
         return tuple(replies)
 
 
-@pytest.mark.cpu_max_s(15)
 @given(st.lists(transactions | st.integers(0, 5) | st.none(), max_size=12))
 def test_transactions_behave_like_their_calls_in_order(script):
     systems, model, earlier = ActorSystems(), Model(), []

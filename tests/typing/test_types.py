@@ -66,7 +66,6 @@ def by_pyright(tmp_path: Path) -> set[tuple[str, int]]:
     return {(Path(one["file"]).name, one["range"]["start"]["line"] + 1) for one in found if one["severity"] == "error"}
 
 
-@pytest.mark.cpu_max_s(25)
 @pytest.mark.heavy_cases("mypy")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("checker", [by_mypy, by_pyright], ids=["mypy", "pyright"])

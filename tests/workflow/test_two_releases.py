@@ -43,7 +43,6 @@ def test_runs_of_0_2_0_are_finished(tmp_path):
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
 
 
-@pytest.mark.cpu_max_s(12)
 @pytest.mark.parametrize("starts", ["the release", "the working tree"])
 @pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
 def test_a_release_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, release, starts):
@@ -62,7 +61,6 @@ def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
 
 
-@pytest.mark.cpu_max_s(12)
 def test_open_runs_of_0_9_0_finish_as_they_would_have(tmp_path):
     released = unpack_release("0.9.0", tmp_path / "0.9.0")
     effects, phases = play(released, tmp_path, "start", "stricter_rules.py")
@@ -73,7 +71,6 @@ def test_open_runs_of_0_9_0_finish_as_they_would_have(tmp_path):
     assert phases == {"drops": "done", "reuses": "done", "splits": "refused", "abandons": "done"}
 
 
-@pytest.mark.cpu_max_s(12)
 def test_a_node_of_0_9_0_treats_a_new_run_as_its_own_or_holds_it_for_a_new_node(tmp_path):
     released = unpack_release("0.9.0", tmp_path / "0.9.0")
     effects, phases = play(PROJECT, tmp_path, "start", "stricter_rules.py")

@@ -67,7 +67,6 @@ async def results_of(command, port, directory, requests):
     return results
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.filterwarnings("ignore:Sending a large body")
 @pytest.mark.parametrize("factory", ["create_fastapi", "create_aiohttp"])
 async def test_each_difference_from_the_plain_server_is_in_the_guide(factory, tmp_path):

@@ -35,7 +35,6 @@ async def run_import(journal, entities, *, killed_at=None):
             await process.wait()
 
 
-@pytest.mark.cpu_max_s(15)
 @pytest.mark.parametrize(
     "entities", [1_000, pytest.param(100_000, marks=[pytest.mark.heavy, pytest.mark.timeout(900)])]
 )

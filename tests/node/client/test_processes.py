@@ -83,7 +83,6 @@ def site(request, tmp_path):
         yield site
 
 
-@pytest.mark.cpu_max_s(20)
 @pytest.mark.long_cases("sqlite")
 def test_django_under_gunicorn_with_preload_counts_exactly(site):
     (site.directory / "web.py").write_text(DJANGO)
@@ -108,7 +107,6 @@ def redis_url(tmp_path):
         yield url
 
 
-@pytest.mark.cpu_max_s(20)
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)
 def test_celery_prefork_counts_exactly_although_tasks_arrive_twice(site, redis_url):
     (site.directory / "worker.py").write_text(CELERY)

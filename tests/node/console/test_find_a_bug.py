@@ -17,7 +17,6 @@ async def rooms_add_up(page):
     return free + guests == rooms
 
 
-@pytest.mark.cpu_max_s(20)
 async def test_the_console_alone_finds_the_planted_bug(tmp_path):
     directory, text = screenshots(tmp_path), (PROJECT / "docs/how-to/find-a-bug.md").read_text()
     taken = []

@@ -6,7 +6,7 @@ import pytest
 
 from tests.persistence.overload.scenarios import DEPLOYS, play
 
-pytestmark = [pytest.mark.slow, pytest.mark.cpu_max_s(60)]
+pytestmark = pytest.mark.slow
 
 IN_CI = [("deploy-stop-70-same", 1)]
 RUNS = [run for run in product(DEPLOYS, (1, 2, 3)) if run not in IN_CI]

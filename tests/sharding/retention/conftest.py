@@ -7,9 +7,6 @@ import pytest
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.sqlite import SqliteJournal
-from tests.support.selection import folder_marks
-
-pytest_itemcollected = folder_marks(pytest.mark.core)
 
 
 @pytest.fixture(params=["memory", "sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
