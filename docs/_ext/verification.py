@@ -1,4 +1,4 @@
-"""The tables of the page on verification, from the marker ``verifies`` on tests."""
+"""The tables of the page on guarantees, from the marker ``verifies`` on tests."""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import importlib
 import pkgutil
 import re
 
@@ -87,8 +88,8 @@ def test_every_guarantee_has_tests_and_every_marker_a_guarantee():
     assert "| a full disk | `test_" in verification.faults_markdown()
 
 
-def test_every_test_that_the_page_on_verification_names_exists():
-    text = CURRENT[DOCS / "explanation" / "verification.md"] + (PROJECT / "tests/simulation/README.md").read_text()
+def test_every_test_that_the_page_on_the_simulation_names_exists():
+    text = (PROJECT / "tests/simulation/README.md").read_text()
     named = set(re.findall(r"`(test_\w+)`", text))
     sources = (path.read_text() for path in (PROJECT / "tests").rglob("test_*.py"))
     assert named
@@ -181,14 +182,23 @@ def test_every_command_and_option_that_a_page_uses_exists():
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)
 
 
-@pytest.mark.parametrize("contract", [0, 1, 2], ids=["actorkit", "workflow", "journal"])
-def test_the_architecture_page_lists_every_layer(contract):
-    contracts = (PROJECT / ".importlinter").read_text().split("\nlayers =\n")[1:]
-    layers = contracts[contract].partition("\nexhaustive")[0]
+def layers_of(package):
+    contract = (PROJECT / ".importlinter").read_text().partition(f"\ncontainers = {package}\n")[2]
+    return re.findall(r"\w+", contract.partition("layers =\n")[2].partition("\nexhaustive")[0])
+
+
+def test_the_architecture_page_lists_every_layer():
     section = CURRENT[DOCS / "explanation" / "architecture.md"].partition("## Layers")[2]
-    listed = section.split("```text\n")[contract + 1].partition("```")[0]
-    names = " ".join(line.partition("   ")[0] for line in listed.splitlines())
-    assert sorted(re.findall(r"\w+", names)) == sorted(re.findall(r"\w+", layers))
+    listed = section.partition("```text\n")[2].partition("```")[0]
+    names = " ".join(line.partition("  ")[0] for line in listed.splitlines())
+    assert re.findall(r"\w+", names) == layers_of("actorkit")
+
+
+@pytest.mark.parametrize("package", ["actorkit._node", "actorkit.workflow", "actorkit.journal"])
+def test_a_package_with_layers_names_them_in_its_docstring(package):
+    named = re.findall(r"``(\w+)``", importlib.import_module(package).__doc__)
+    assert layers_of(package)
+    assert set(layers_of(package)) <= set(named)
 
 
 def test_the_files_and_methods_on_the_architecture_page_exist():

@@ -48,7 +48,7 @@ def test_every_kind_of_fault_can_be_injected() -> None:
 
 
 def test_the_docs_describe_every_kind_of_fault() -> None:
-    text = (PROJECT / "docs" / "explanation" / "verification.md").read_text()
+    text = (PROJECT / "docs" / "reference" / "testing.md").read_text()
     table = text[text.index("| kind of fault |") :].partition("\n\n")[0]
     assert sorted(re.findall(r"^\| `(\w+)` \| \S", table, re.MULTILINE)) == sorted(CATALOGUE)
 

@@ -1,7 +1,7 @@
 """Checks that the replies to callers and the contents of the journal are correct.
 
 The checkers read only a run's records, so they work for simulations and for real processes. Each returns its findings
-instead of raising them. The letters name the invariants in ``docs/explanation/verification.md``. After a run::
+instead of raising them. The letters name the invariants in ``docs/reference/testing.md``. After a run::
 
     history = recorder.history(seed=seed, ran=command)        # what callers did and were told
     contents = await read_contents(store)                     # what the store holds

@@ -403,7 +403,7 @@ class Violation(msgspec.Struct, frozen=True):
     """A checker's finding: which guarantee is broken, where, and how."""
 
     invariant: str
-    """The letter of the invariant (A to I, see ``docs/explanation/verification.md``), or the guarantee, such as P3."""
+    """The letter of the invariant (A to I, see ``docs/reference/testing.md``), or the guarantee, such as P3."""
     subject: str
     """The subject: an entity, a shard, a node."""
     what: str
