@@ -326,6 +326,7 @@ async def assemble(
     read_model = ReadModel(
         store,
         replays,
+        node=system.node,
         persistence=persistence,
         settings=settings.readmodel,
         clock=clock,

@@ -10,6 +10,7 @@ import pytest
 from actorkit import ActorSystem, Overloaded, PersistentActor, Presence, Unavailable, command, published
 from actorkit._node.config import SystemSettings
 from actorkit._util.loops import check_loop
+from actorkit.clock import SystemClock
 from actorkit.errors import InvalidCursor, JournalUnavailable
 from actorkit.readmodel import Query, View
 from actorkit.readmodel.replaying.journal_reader import JournalReader
@@ -198,3 +199,19 @@ async def test_the_followers_of_a_presence_have_the_limit_of_the_settings():
         with pytest.raises(Overloaded):
             query.follow()
         await first.aclose()
+
+
+class StoppedClock(SystemClock):
+    def wall_us(self):
+        return 1_800_000_000_000_000
+
+
+@pytest.mark.parametrize("source", [GuardedSong.liked, Presence("online", str)])
+async def test_a_position_does_not_resume_on_a_node_that_has_started_at_the_same_time(source):
+    one = ActorSystem("memory://", shards=1, clock=StoppedClock())
+    other = ActorSystem("memory://", shards=1, clock=StoppedClock())
+    async with one, other:
+        position = one.view(source).changes().position
+        assert one.view(source).changes(after=position).resumed
+        with pytest.raises(InvalidCursor):
+            other.view(source).changes(after=position)

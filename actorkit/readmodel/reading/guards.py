@@ -9,8 +9,10 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing
 from dataclasses import dataclass
+from hashlib import blake2b
 from typing import Any, Final, TypeVar
 
+from actorkit._base.ids import NodeId
 from actorkit._util.forks import this_process
 from actorkit._util.pacer import Pacer
 from actorkit.errors import Overloaded, Unavailable
@@ -23,13 +25,22 @@ _DEFAULTS: Final = ReadModelSettings()
 _STOPPED: Final = "its ActorSystem has stopped, or its process has forked. After a new start, call system.view again"
 
 
+def first_position_of(node: NodeId) -> int:
+    """Return a number far from those of other nodes and starts, so that their positions are invalid here.
+
+    The time of the start would not do: a node can have more changes than microseconds lie between two starts.
+    With six bytes, a position survives JavaScript's numbers.
+    """
+    return int.from_bytes(blake2b(str(node).encode(), digest_size=6).digest())
+
+
 class Connection:
     """The state that views share from one start of a system to its stop."""
 
     def __init__(self, waiting_max: int = _DEFAULTS.waiting_max, *, first_position: int = 0) -> None:
         self.process = this_process()
         self.first_position = first_position
-        """Positions of ``Changes`` count from here. With the time of the start, those of earlier starts are lower."""
+        """Positions of ``Changes`` count from here."""
         self.pacer = Pacer()
         """Paces the subscriptions and live pages of all views."""
         self._turn = asyncio.Lock()
