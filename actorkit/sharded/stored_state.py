@@ -204,14 +204,6 @@ class StoredState:
 
     def _fault(self, encoded: bytes) -> Exception | None:
         """Return why the state cannot be saved. The checks of the user's classes may raise anything."""
-        encoding = self._type.state_encoding
-        if encoding.is_judged_by_equality and len(encoded) <= self._max_bytes:
-            # For a state with collections, this takes half the time of the full check.
-            try:
-                if encoding.decode(encoded) == self._instance.actor.state:
-                    return None
-            except Exception:  # noqa: BLE001, S110 - the full check names the value
-                pass
         try:
             self._checked(encoded)
         except Exception as error:  # noqa: BLE001

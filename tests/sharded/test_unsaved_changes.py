@@ -22,12 +22,17 @@ def spoil_and_reject(actor):
     raise Rejected("no")
 
 
+class Items(list):
+    """It equals its decoded copy, as a ``defaultdict`` or the text of a ``StrEnum`` does."""
+
+
 SPOILS = {
     "none": set_title(None),
     "object": set_title(object()),
     "large": set_title(280_000 * "x"),
     "no state": lambda actor: setattr(actor, "state", {}),
     "tuple": lambda actor: setattr(actor.state, "items", (7,)),
+    "equal subclass": lambda actor: setattr(actor.state, "items", Items([7])),
     "rejected": spoil_and_reject,
 }
 

@@ -66,8 +66,6 @@ _FIXED: Final = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.Metadata),
     *(inspect.TupleType, inspect.VarTupleType, inspect.FrozenSetType),
 )
-_SUBTLE: Final = (inspect.DateTimeType, inspect.TimeType, inspect.DecimalType, inspect.CustomType)
-"""Types whose equal values can differ, as in their time zones or trailing zeros."""
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
 """The longest ``str`` or ``bytes`` value that is accepted without being encoded to check its size."""
@@ -113,8 +111,6 @@ class Encoding:
         self.depends_on_schema = any(map(_depends_on_schema, parts))
         """True if a release that declares the type differently could misread the bytes, as with a renumbered enum."""
         self._may_be_deep = any(map(_has_no_fixed_depth, parts))
-        self.is_judged_by_equality = not self._may_be_deep and not any(isinstance(part, _SUBTLE) for part in parts)
-        """True if a decoded copy that equals its original has lost nothing, and passes ``store``."""
         self._exact = _exact_classes(parts[0])
         self._atoms = self._exact & _IMMUTABLE
         """The scalar classes that the type allows and that always decode unchanged. Their values skip the decoding."""

@@ -77,16 +77,20 @@ def find_alteration(original: Any, decoded: Any, name: str = "") -> str | None:
 
 
 def _is_small_and_same(original: Any, decoded: Any) -> bool:
-    """Compare structs and short collections one value at a time, which is faster. False means only "not sure"."""
+    """Compare structs, short collections and collections of atoms, which is faster. False means only "not sure"."""
     cls: Any = type(original)  # pyright: ignore[reportUnknownVariableType]
     if cls is not type(decoded):
         return False
     if cls in _ATOMS:
         return bool(original == decoded)
     if cls is tuple or cls is list or cls is dict:
+        if len(original) > _SHORT_MAX:
+            if cls is dict and not _have_same_atoms(original.values(), decoded.values()):
+                return False
+            return _have_same_atoms(original, decoded) and bool(original == decoded)
         if cls is dict:
             original, decoded = original.items(), decoded.items()
-        return len(original) == len(decoded) <= _SHORT_MAX and all(map(_is_small_and_same, original, decoded))
+        return len(original) == len(decoded) and all(map(_is_small_and_same, original, decoded))
     if not _compares_all_fields(original.__class__):
         return False
     for field in _deep_fields(original.__class__):
@@ -94,6 +98,14 @@ def _is_small_and_same(original: Any, decoded: Any) -> bool:
         if one is not other and not _is_small_and_same(one, other):
             return False
     return bool(original == decoded)
+
+
+def _have_same_atoms(original: Collection[Any], decoded: Collection[Any]) -> bool:
+    """Return whether two collections hold only atoms, and those of the same classes. ``original`` is not empty."""
+    if type(next(iter(original))) not in _ATOMS:
+        return False
+    classes = {*map(type, original)}
+    return classes <= _ATOMS and classes == {*map(type, decoded)}
 
 
 @cache
