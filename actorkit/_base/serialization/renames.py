@@ -61,11 +61,14 @@ def possible_renames(cls: Any, releases: Mapping[str, int], note_loss: Callable[
                     yield rename._replace(is_new=rename.is_new and not is_earlier)
 
 
-def defaults_in_use(cls: Any, stored: Iterable[str], *, with_factories: bool) -> dict[str, list[str]]:
+def defaults_in_use(
+    cls: Any, stored: Iterable[str], varies: Callable[[Any], bool], *, with_factories: bool
+) -> dict[str, list[str]]:
     """Map the path of each ``added`` field that one of the stored schemas lacks to the encodings of its default.
 
     The first encoding is the present one, and the others mean the same. There are none if the default differs each
-    time, as ``uuid4`` does. Each field of a record has a path of its own, so that the record may gain one.
+    time, as ``uuid4`` does, or if its factory ``varies`` later, as ``date.today`` does. Each field of a record has a
+    path of its own, so that the record may gain one.
     """
     builder = SchemaBuilder(cls)
     own = builder.schema
@@ -76,14 +79,15 @@ def defaults_in_use(cls: Any, stored: Iterable[str], *, with_factories: bool) ->
         for (number, stored_number), path in Comparison(own, schema).paired_records().items():
             record = own[number]
             for name in {*record.added} - schema[stored_number].fields.keys():
-                if not with_factories and (number, name) in builder.computed:
+                factory = builder.computed.get((number, name))
+                if factory is not None and not with_factories:
                     continue
                 field = joined(path, name)
                 if path and record.tag is not None:
                     # The members of a union share their path, and each may have its own default.
                     field = f"{path}({record.tag[1]}).{name}"
                 default = record.defaults.get(name, "")
-                if default != again[number].defaults.get(name, ""):
+                if default != again[number].defaults.get(name, "") or (factory is not None and varies(factory)):
                     defaults[field] = []
                 elif default in ("", "made anew"):
                     defaults[field] = [default]

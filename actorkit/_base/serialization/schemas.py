@@ -177,8 +177,8 @@ class SchemaBuilder:
         """The class of each record."""
         self.unrelated: dict[tuple[int, str], tuple[str, ...]] = {}
         """The ``unrelated_to`` of each ``added`` field, by the record's index and the field's stored name."""
-        self.computed: set[tuple[int, str]] = set()
-        """The ``added`` fields that have a ``default_factory``."""
+        self.computed: dict[tuple[int, str], Callable[[], Any]] = {}
+        """The ``default_factory`` of each ``added`` field that has one."""
         self._type(type_info(record))
         self.schema: Schema = tuple(self._records)
 
@@ -247,7 +247,7 @@ class SchemaBuilder:
             if isinstance(field.default_factory, Added):
                 self.unrelated[number, field.encode_name] = field.default_factory.unrelated_to
                 if not field.default_factory.is_constant:
-                    self.computed.add((number, field.encode_name))
+                    self.computed[number, field.encode_name] = field.default_factory.make
         # For a generic alias such as ``Box[int]``, take the class ``Box``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls
         omits_defaults = cls is not None and cls.__struct_config__.omit_defaults

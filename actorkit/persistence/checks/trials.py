@@ -118,6 +118,17 @@ def try_out_defaults(entity_type: EntityType, events: Sequence[NewEvent]) -> Non
         )
 
 
+def gives_other_value_later(entity_type: EntityType, factory: Callable[[], Any]) -> bool:
+    """Return whether the result of a default factory follows the clock. That of ``date.today`` changes at midnight."""
+    with suppress(Exception):
+        now = _Trial(entity_type.state, is_second=False).run(factory)
+        trial = _Trial(entity_type.state, is_second=True)
+        later = trial.run(factory)
+        # Equal sets that were filled in another order may have other bytes.
+        return not trial.has_reversed and encode_roughly(now) != encode_roughly(later)
+    return False
+
+
 def _difference(entity_type: EntityType, one: bytes, other: bytes) -> str | None:
     if one == other:
         return None

@@ -3,6 +3,7 @@
 import random
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime
 from itertools import count
 from typing import Any, Literal
 from uuid import UUID, uuid4
@@ -203,10 +204,15 @@ async def test_the_members_of_a_union_may_add_one_field_with_different_defaults(
         await start(url, payment(2, 2))
 
 
-async def test_a_new_field_whose_default_differs_each_time_does_not_start(url):
+def this_year():
+    return datetime.now(UTC).year
+
+
+@pytest.mark.parametrize(("declared", "factory"), [(UUID, uuid4), (date, date.today), (int, this_year)])
+async def test_a_new_field_whose_default_differs_each_time_does_not_start(url, declared, factory):
     await deploy(url)
-    with pytest.raises(EventMismatch, match="'id': its default differs"):
-        await start(url, ("id", UUID, added(default_factory=uuid4)))
+    with pytest.raises(EventMismatch, match="'new': its default differs"):
+        await start(url, ("new", declared, added(default_factory=factory)))
 
 
 @pytest.mark.verifies("P16")
