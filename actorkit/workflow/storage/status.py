@@ -15,6 +15,13 @@ def paused_text(subject: str, reason: str) -> str:
     return f"{subject} is paused: {reason}" if reason else f"{subject} is paused"
 
 
+def why_paused(state: RunState, of_workflow: str) -> str:
+    """Return the reason of a run in the phase ``paused``. Its own pause counts, even if its workflow's came first."""
+    if state.pause is None:
+        return storable(of_workflow)
+    return storable(paused_text("the run", state.pause))
+
+
 def shows_pause(status: RunStatus) -> bool:
     """Return whether the run is paused, or has a pause of its own that ``status_of`` lists after another reason."""
     return status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
@@ -41,7 +48,9 @@ def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment
     reasons = [now.why or (environment.pool_problem(now.waiting_for) if now.waiting_for else "")]
     if state.phase == Phase.WAITING and state.is_queued and (pause := environment.workflow_pause(workflow)) is not None:
         reasons = [paused_text(f"workflow {workflow}", pause)]
-    if state.pause is not None and state.phase != Phase.PAUSED:
+    if state.phase == Phase.PAUSED and state.pause is not None:
+        reasons = [why_paused(state, state.why)]
+    elif state.pause is not None:
         reasons.append(paused_text("the run", state.pause))
     if state.phase in (Phase.HELD, Phase.PAUSED) and has_cancel(state.signals):
         reasons.append(f"the run was cancelled, which takes effect once it is no longer {state.phase}")

@@ -5,8 +5,12 @@ import asyncio
 import pytest
 
 from actorkit import Limit, Rejected, Rule, Run, RunCancelled, Worker, Workers, step, workflow
+from actorkit._base.ids import PersistenceId
+from actorkit._node.admin import run_actions
 from actorkit.errors import DeclarationError
 from actorkit.workflow.per_node.pauses import Pauses
+from actorkit.workflow.runner.coordinator import RunCoordinator
+from tests.support.waiting import until
 from tests.workflow.kit import (  # noqa: F401
     Approval,
     act,
@@ -308,3 +312,32 @@ async def test_a_pause_survives_a_restart_although_a_fail_over_has_lost_the_jour
     await run.start()
     await reaches(run, "paused")
     assert effects == []
+
+
+async def test_an_operator_ends_a_pause_that_came_while_a_node_read_the_paused_run(actor_system, monkeypatch):
+    is_reading = asyncio.Event()
+    may_read = asyncio.Event()
+
+    async def held_up(coordinator, read=RunCoordinator.read_summary):
+        is_reading.set()
+        await may_read.wait()
+        return await read(coordinator)
+
+    system = await actor_system()
+    await system.get(two, "a").start()
+    await system.pause(two)
+    await reaches(system.get(two, "a"), "paused")
+    monkeypatch.setattr(RunCoordinator, "read_summary", held_up)
+    resuming = asyncio.create_task(system.resume(two))
+    await is_reading.wait()
+    run = system.get(two, "a")
+    await run.pause("audit")
+    may_read.set()
+    await resuming
+    await until(lambda: not system.runner.under_way)
+    assert "audit" in (await run.status()).why
+    assert ["audit" in each.why async for each in system.runs(two)] == [True]
+    report = await run_actions.resume(run_actions.Target(system.runner, PersistenceId("pauses-two", "a"), None))
+    assert report.effect == "done"
+    await run.result()
+    assert effects == ["a1", "a2"]
