@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-__all__ = ["Clock", "Randomness", "SystemClock", "SystemRandomness"]
+__all__ = ["Clock", "Randomness", "SystemClock"]
 
 
 class Clock(Protocol):

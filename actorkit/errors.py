@@ -41,7 +41,6 @@
     │   └── UpdateRefused                a read model update is invalid
     ├── ConnectionFailed                 another node is unreachable
     │   └── HandshakeFailed              the peer is not a compatible node of this cluster
-    ├── NotJoined                        the node is not a cluster member
     ├── SimulationError                  a simulation cannot continue
     │   ├── SimulationEscape             the code used a real clock, socket or thread
     │   └── SimulationStuck              the run waits for something that never happens
@@ -74,9 +73,7 @@ __all__ = [
     "DeclarationError",
     "EventError",
     "EventMismatch",
-    "FrameError",
     "HandlerFailed",
-    "HandshakeFailed",
     "HoldRun",
     "IdempotencyKeyReused",
     "InvalidCursor",
@@ -86,9 +83,7 @@ __all__ = [
     "JournalError",
     "JournalFailed",
     "JournalUnavailable",
-    "MessageTooLarge",
     "NamespaceMismatch",
-    "NotJoined",
     "OutcomeUnknown",
     "Overloaded",
     "PendingCallMismatch",
@@ -98,24 +93,16 @@ __all__ = [
     "RunEnded",
     "RunTerminated",
     "SealedValueInvalid",
-    "SimulationError",
     "SimulationEscape",
     "SimulationStuck",
     "StepFailed",
     "SubjectErased",
     "Unanswered",
     "Unavailable",
-    "UndecodableEvent",
-    "UndecodableMessage",
-    "UnknownEvent",
-    "UnknownEventVersion",
-    "UnknownMessage",
     "UnreadableReply",
-    "UpdateRefused",
     "ValueTooLarge",
     "VaultError",
     "VersionNotReached",
-    "WireError",
 ]
 
 
@@ -204,7 +191,7 @@ class Rejected(CallError):
 
     @staticmethod
     def rebuild(code: str, attributes: Mapping[str, Any], args: tuple[Any, ...] = ()) -> Rejected:
-        """Recreate a rejection that was stored or sent between nodes.
+        """Recreate a rejection that was stored or sent between nodes. Internal.
 
         Args:
             code: The code of its class.
@@ -631,31 +618,6 @@ class ConnectionFailed(ActorkitError):
 
 class HandshakeFailed(ConnectionFailed):
     """The peer is not an actorkit node, or it has another cluster, protocol version or secret."""
-
-
-# --------------------------------------------------------------------------------------------------------- cluster
-
-
-class NotJoined(ActorkitError):
-    """A node is not a member of its cluster.
-
-    This release never raises it, because nodes join through the journal. The class remains for programs that catch it.
-
-    Attributes:
-        node: The node's name.
-        why: The cause, in words.
-    """
-
-    def __init__(self, node: str, why: str) -> None:
-        super().__init__(node, why)
-        self.node = node
-        self.why = why
-
-    def __str__(self) -> str:
-        return (
-            f"Node {self.node} is not a member of the cluster: {_ended(self.why)} Check that it can reach the journal "
-            "and the other nodes."
-        )
 
 
 # ------------------------------------------------------------------------------------------------------ simulations

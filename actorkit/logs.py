@@ -30,7 +30,7 @@ from actorkit.log_writer import LogWriter
 if TYPE_CHECKING:
     from structlog.typing import ExcInfo
 
-__all__ = ["InProgress", "add_context", "configure", "current", "drain", "here", "logger"]
+__all__ = ["add_context", "configure"]
 
 
 class InProgress(Protocol):

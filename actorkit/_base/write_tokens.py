@@ -257,6 +257,7 @@ class Writes:
     """The writes of one `with` block. Create it with `writes`."""
 
     def __init__(self, earlier: Iterable[str] = ()) -> None:
+        """Internal."""
         self._earlier = {entry for token in earlier for entry in _decode(token)}
         self._record = Record()
         self._block: Block | None = None

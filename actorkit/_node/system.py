@@ -196,6 +196,7 @@ class ActorSystem:
                 )
             journal = "memory://"
         self.store: Store = store_for(journal)
+        """The journal, for functions such as `archive_journal`. It is open while the system runs."""
         self.settings = settings
         self._console = console or variable("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):
@@ -222,11 +223,11 @@ class ActorSystem:
         self._node = _identity(name, randomness.token(8))
         self.counters = Counters()
         self.standby = StandbyWatch()
-        """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
+        """Tracks whether the journal requires a synchronous standby and has one. Internal."""
         self.console_url = ""
         """The address of this node's web console once it has started; empty if it serves none."""
         self.projection_engines: list[Any] = []
-        """The SQLAlchemy engines of the `Projections` that are open on this node. For advanced use."""
+        """The SQLAlchemy engines of the `Projections` that are open on this node. Internal."""
         self._name = name
         self._on_fatal = on_fatal
         self._process = this_process()
@@ -246,18 +247,19 @@ class ActorSystem:
         `asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop)`.
         """
         self.started_s: float
-        """The loop's time at which the system was last started. For advanced use."""
+        """The loop's time at which the system was last started. Internal."""
         self.runtime: ActorRuntime
+        """Runs the plain actors. Its `dead_letters` are a `DeadLetters`."""
         self.writer: Writer
         self.region: Region
         self.snapshots: SnapshotWriter
         self.read_model: ReadModel
         self.relay: AnyRelay
-        """Delivers the messages and reminders in the outbox. For advanced use."""
+        """Delivers the messages and reminders in the outbox. Internal."""
         self.runner: RunHost
-        """Executes workflow runs on this node. For advanced use."""
+        """Executes workflow runs on this node. Internal."""
         self.sharded: ShardedHost
-        """Runs this node's instances of `ShardedActor`. For advanced use."""
+        """Runs this node's instances of `ShardedActor`. Internal."""
         self.retention: Retention
         """Removes finished runs once their `keep=` period has passed. For advanced use.
 
@@ -267,7 +269,7 @@ class ActorSystem:
         self._event_feeds: EventFeeds
         self._schemas: KnownSchemas
         self.clustering: Clustering
-        """This node's membership and connections. For advanced use."""
+        """This node's membership and connections. Internal."""
 
     # ----------------------------------------------------------------------------------------------------- life cycle
 
@@ -910,7 +912,7 @@ class ActorSystem:
             raise ConfigurationError("This ActorSystem has not been started. Use it in `async with`, or await start().")
 
     def entity_type(self, name: str) -> EntityType | None:
-        """Return the declaration of the entity type with this `name`, or `None` if it is unknown. For advanced use."""
+        """Return the declaration of the entity type with this `name`, or `None` if it is unknown. Internal."""
         from actorkit._node.built_in import JOB_TYPES
         from actorkit.sharding.region import declared_types
 

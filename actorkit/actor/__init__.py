@@ -7,7 +7,6 @@ from actorkit.actor.actor import Actor, ActorContext, Signal, Terminated
 from actorkit.actor.dead_letters import DeadLetter, DeadLetters, Reason
 from actorkit.actor.mailbox import StashFull
 from actorkit.actor.ref import ActorRef
-from actorkit.actor.runtime import ActorRuntime
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.supervision import Directive, SupervisionStrategy, by_type
 from actorkit.actor.timers import Timers
@@ -16,7 +15,6 @@ __all__ = [
     "Actor",
     "ActorContext",
     "ActorRef",
-    "ActorRuntime",
     "ActorSettings",
     "DeadLetter",
     "DeadLetters",

@@ -41,6 +41,7 @@ class DeadLetters:
     """
 
     def __init__(self, kept: int) -> None:
+        """Internal."""
         self._newest: deque[DeadLetter] = deque(maxlen=kept)
         self._counts: Counter[Reason] = Counter()
         self._subscribers: list[Callable[[DeadLetter], None]] = []
@@ -73,7 +74,7 @@ class DeadLetters:
         return unsubscribe
 
     def record(self, path: str, message: object, reason: Reason) -> None:
-        """Records an undelivered `message` to `path`, with its `reason`. Exceptions of subscribers propagate."""
+        """Records an undelivered `message` to `path`. Exceptions of subscribers propagate. Internal."""
         letter = DeadLetter(path, message, reason)
         self._counts[reason] += 1
         self._newest.append(letter)

@@ -31,9 +31,10 @@ class ActorRef(Generic[M]):
 
     path: ActorPath
     mailbox: Mailbox
-    """The actor's mailbox: for the runtime, not for applications."""
+    """The actor's mailbox. Internal."""
 
     def __init__(self, mailbox: Mailbox) -> None:
+        """Internal."""
         self.path = mailbox.path
         self.mailbox = mailbox
 

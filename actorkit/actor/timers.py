@@ -48,7 +48,7 @@ class Timers:
         put: Callable[[Timer], None],
         withdraw: Callable[[Timer], None],
     ) -> None:
-        """``put`` adds a fired timer to the mailbox, and ``withdraw`` removes it again."""
+        """``put`` adds a fired timer to the mailbox, and ``withdraw`` removes it again. Internal."""
         self._loop = loop
         self._limit = limit
         self._owner = owner
@@ -111,7 +111,7 @@ class Timers:
             self.cancel(name)
 
     def close(self) -> None:
-        """Cancels all timers and prevents new ones. The runtime calls this."""
+        """Cancels all timers and prevents new ones. The runtime calls this. Internal."""
         self._closed = True
         self.cancel_all()
 

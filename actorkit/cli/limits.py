@@ -25,8 +25,8 @@ from actorkit.cli.opened import (
 from actorkit.cli.options import Duration
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.limits import LimitStatus, PermitStatus, list_limits, read_limit
 from actorkit.limits.control import LimitControl
+from actorkit.limits.listing import LimitStatus, PermitStatus, list_limits, read_limit
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.workflow.model.state import Phase
 

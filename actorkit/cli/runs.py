@@ -35,7 +35,7 @@ from actorkit.cli.options import Duration, JournalGroup
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.run_search import attribute_index
-from actorkit.workers import PoolStatus, list_pools
+from actorkit.workers.listing import PoolStatus, list_pools
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
 from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs

@@ -25,7 +25,8 @@ from actorkit.cli.opened import (
 from actorkit.cli.options import JournalGroup
 from actorkit.errors import CallError, Rejected
 from actorkit.journal.protocols import Store
-from actorkit.schedules import Schedule, ScheduleStatus, list_schedules, read_schedule
+from actorkit.schedules import Schedule, ScheduleStatus
+from actorkit.schedules.listing import list_schedules, read_schedule
 from actorkit.schedules.timetable import DECLARED
 
 _SHOWN_MAX: Final = 1_000

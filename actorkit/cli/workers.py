@@ -12,7 +12,7 @@ import msgspec
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_listing
 from actorkit.journal.protocols import Store
-from actorkit.workers import PoolStatus, list_pools, read_pool
+from actorkit.workers.listing import PoolStatus, list_pools, read_pool
 
 
 @click.command()

@@ -12,8 +12,7 @@ Start reading at ``membership``, which explains the protocol.
 """
 
 from actorkit._base.ids import NodeId
-from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
 
-__all__ = ["Cluster", "ClusterSettings", "Member", "NodeId", "Status"]
+__all__ = ["ClusterSettings", "Member", "NodeId", "Status"]

@@ -35,21 +35,23 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     labels: dict[str, str] = {}
     """The key-value pairs given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
     unreached: tuple[str, ...] = ()
-    """The members to which this member has no connection. Members that are still joining are not listed."""
+    """The members to which this member has no connection. Members that are still joining are not listed. Internal."""
     number: int = 0
-    """The member's position in the order of joining, assigned by the store."""
+    """The member's position in the order of joining, assigned by the store. Internal."""
     reachable: bool = True
     """Whether the local node has a connection to this member."""
     protocol: int = 1
-    """The newest version of the wire protocol that the node supports."""
+    """The newest version of the wire protocol that the node supports. Internal."""
     client: bool = False
     """Whether the member is a client. A client stays `JOINING`, so that other members need not be able to reach it."""
     lacks: tuple[str, ...] = ()
-    """The journal features that the node's custom store lacks, such as `actorkit.lacks.transactions`."""
+    """The journal features that the node's custom store lacks, such as `actorkit.lacks.transactions`. Internal."""
     release: str = ""
     """The node's version of actorkit; empty for 0.2.0 and earlier."""
     supports: tuple[str, ...] = ()
-    """The journal features that the node lists as supported, such as `actorkit.supports.compact_transactions;`."""
+    """The journal features that the node lists as supported, such as `actorkit.supports.compact_transactions;`.
+    Internal.
+    """
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()

@@ -9,7 +9,7 @@ from uuid import UUID
 import msgspec
 
 from actorkit.problems import Problem
-from actorkit.readmodel import Range
+from actorkit.readmodel.conditions import Range
 
 Kind: TypeAlias = Literal[
     "command", "query", "view", "start", "status", "result", "signal", "request", "openapi", "events"

@@ -24,18 +24,7 @@ from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Journal, Recorded
 from actorkit.journal.records import Gap, PendingOrigin, Removal
 
-__all__ = [
-    "Gap",
-    "Gaps",
-    "PendingOrigin",
-    "Removal",
-    "RemovalStore",
-    "gaps_in",
-    "gaps_of",
-    "last_records",
-    "newest_origin",
-    "removal_store",
-]
+__all__ = ["Gap", "PendingOrigin", "Removal", "RemovalStore"]
 
 _EPOCHS_BACK_MAX: Final = 8
 

@@ -54,7 +54,7 @@ class Projection:
     entities: ClassVar[Sequence[type[Any]]]
     handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
-    """The SQL tables, by the names of their views."""
+    """The SQL tables, by the names of their views. Internal."""
 
     def __init_subclass__(
         cls,

@@ -180,7 +180,7 @@ class Table(msgspec.Struct, metaclass=TableMeta):
     indexes: ClassVar[list[tuple[str, ...]]]
     key_name: ClassVar[str]
     version_name: ClassVar[str | None]
-    """The name of the version key, if the table has one row for each version."""
+    """The name of the version key, if the table has one row for each version. Internal."""
     __child_key__: ClassVar[str | None]
     handlers: ClassVar[dict[type[Event], EventHandler]]
 

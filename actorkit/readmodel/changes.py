@@ -50,6 +50,7 @@ class Changes(Generic[V]):
     def __init__(
         self, guards: Guards, filter: Filter, *, present: bool, after: int | None, hides_other_ids: bool
     ) -> None:
+        """Internal."""
         guards.check(())
         if present:
             guards.require(filter.ids)

@@ -37,6 +37,7 @@ class Hold(Generic[V]):
     """The async context manager that `Presence.hold` returns. It yields itself."""
 
     def __init__(self, host: PresenceHost, name: str, key: str, value: V, encode: Callable[[V], bytes]) -> None:
+        """Internal."""
         self._host = host
         self._name = name
         self._key = key

@@ -11,47 +11,8 @@ production, and a simulated network in tests.
 - Network: ``transport`` (the protocols), ``aiohttp_transport`` and ``websocket_link``.
 """
 
-from typing import TYPE_CHECKING
-
-from actorkit.remoting.connection import RemotingCounters
-from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
-from actorkit.remoting.handshake import PROTOCOL_VERSIONS
-from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts, mutual_tls
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
 
-if TYPE_CHECKING:
-    from actorkit.remoting.aiohttp_transport import AiohttpTransport
-else:
-
-    def __getattr__(name: str) -> object:
-        """Import aiohttp, which is slow to load, only when ``AiohttpTransport`` is used."""
-        if name != "AiohttpTransport":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)
-        from actorkit.remoting.aiohttp_transport import AiohttpTransport
-
-        return AiohttpTransport
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
-
-
-__all__ = [
-    "PROTOCOL_VERSIONS",
-    "Acceptor",
-    "AiohttpTransport",
-    "Connected",
-    "Disconnected",
-    "Link",
-    "LinkHandler",
-    "Peer",
-    "PeerEvent",
-    "Remoting",
-    "RemotingCounters",
-    "RemotingSettings",
-    "TlsContexts",
-    "Transport",
-    "Unreachable",
-    "mutual_tls",
-]
+__all__ = ["Acceptor", "Link", "LinkHandler", "RemotingSettings", "TlsContexts", "Transport", "mutual_tls"]

@@ -90,7 +90,7 @@ class Remoting:
         """Allows a message type to be sent, and sets its receiver.
 
         Args:
-            message_type: A struct that `actorkit.wire.Codec` accepts.
+            message_type: A struct that `Codec` accepts.
             receive: Called with the sender and each received message. It must not block.
 
         Raises:

@@ -62,6 +62,7 @@ class ShardedTimers:
     __slots__ = ("_keeping", "_timers")
 
     def __init__(self, timers: Timers) -> None:
+        """Internal."""
         self._timers = timers
         self._keeping: set[str] = set()
 
@@ -117,7 +118,7 @@ class ShardedTimers:
             self._keeping.discard(name)
 
     def keeping_alive(self) -> set[str]:
-        """Returns the names of the active timers that keep the actor alive."""
+        """Returns the names of the active timers that keep the actor alive. Internal."""
         return set(filter(self._timers.is_active, self._keeping))
 
     def close(self) -> None:

@@ -26,15 +26,9 @@ from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.schedules import SchedulePlan
 from actorkit.sharded import ShardedActor
 from actorkit.sharded.declaration import addressable_type_of
-from actorkit.testing.checkers import (
-    History,
-    Model,
-    Recorder,
-    check_linearizable,
-    check_serializable,
-    read_contents,
-    render,
-)
+from actorkit.testing.checkers import History, Model, Recorder, check_serializable, read_contents
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.checkers.report import render
 from actorkit.testing.recorded_transact import RecordedTransact
 from actorkit.testing.releases import Release
 from actorkit.testing.simulation.clients import Client
@@ -69,6 +63,7 @@ class SimulatedClient(Follower):
     def __init__(
         self, client: Client, recorder: Recorder, now_us: Callable[[], int], world: World | None = None
     ) -> None:
+        """Internal."""
         self._world = world
         self.name = client.name
         self._client = client
@@ -139,10 +134,11 @@ class SimulatedCluster:
     """A running simulated cluster, created by `SimulatedClusters`. Its nodes are `node-1`, `node-2` and so on."""
 
     def __init__(self, world: World, releases: Mapping[Release, NodeSettings] | None = None) -> None:
+        """Internal."""
         self._releases = dict(releases or {})
         self._turn = 0
         self.world = world
-        """The underlying simulation, for advanced use."""
+        """The underlying `World`. In `with world.loop.inside(node.process):`, code runs in the process of that node."""
         self.recorder = Recorder()
         self._test = self.client("test")
         self._ends: list[Callable[[], None]] = []
@@ -343,7 +339,7 @@ class SimulatedCluster:
     # -------------------------------------------------------------------------------------------------------- faults
 
     def node(self, name: str) -> Node:
-        """Returns the node with this `name`."""
+        """Returns the node with this `name`. It has `up`, its `process`, and while it is up its `system`."""
         return self.world.node(name)
 
     def crash(self, node: str) -> None:
@@ -563,5 +559,5 @@ class SimulatedClusters:
         return result
 
     def report(self) -> str:
-        """Returns the end of the simulation's trace."""
+        """Returns the end of the simulation's trace. Internal."""
         return self._world.report().rstrip()

@@ -82,7 +82,9 @@ class Given(Scenario, Generic[A, S, E]):
     """An entity with a history, as `given` returns it. It is immutable, so several tests can continue from it."""
 
     def __init__(self, setting: Setting) -> None:
+        """Internal."""
         self.setting = setting
+        """Internal."""
 
     def when(self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Then[A, S, E, R]:
         """Runs one command or query: `.when(lambda pool: pool.reserve(3))`.
@@ -105,6 +107,7 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
     """The outcome of a call. Its assertions can be chained, and raise `AssertionError` with the actual outcome."""
 
     def __init__(self, setting: Setting, call: Call[Any], settles: Settlement | None = None) -> None:
+        """Internal."""
         __tracebackhide__ = True
         self._before = setting
         self._did = rehearse(setting, call, settles)

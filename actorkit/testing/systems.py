@@ -167,7 +167,7 @@ class ActorSystems:
         return left + [f"a journal that has failed: {failure}" for failure in self._failures]
 
     def report(self) -> str:
-        """Returns diagnostic text for a failed test."""
+        """Returns diagnostic text for a failed test. Internal."""
         return "\n".join([*self.loop.actorkit_stalls.lines(), f"virtual time at the end: {self.loop.now_s:.6f} s"])
 
 

@@ -47,6 +47,7 @@ class Transaction:
     __slots__ = ("_run",)
 
     def __init__(self, run: FunctionRun) -> None:
+        """Internal."""
         self._run = run
 
     def get(self, cls: type[E], id: str) -> E:

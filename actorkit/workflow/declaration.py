@@ -118,6 +118,7 @@ class Workflow(Generic[P, R]):
         version: int = 1,
         keep: timedelta | None = None,
     ) -> None:
+        """Internal."""
         if not inspect.iscoroutinefunction(function):
             raise DeclarationError(
                 f"@workflow decorates an async function, not {function!r}. Declare it with async def."
@@ -141,13 +142,13 @@ class Workflow(Generic[P, R]):
             {"workflow": self, "__keep__": keep, "__posted__": posted},
             name=self.name,
         )
-        """The entity class that stores the runs."""
+        """The entity class that stores the runs. Internal."""
 
     def _signature(self) -> Signature:
         return Signature(self.function.__module__, self.function, visible_names(self.function))
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
-        """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""
+        """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature. Internal."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode_sent(bound)
         if PREFIX in arguments:
@@ -159,7 +160,9 @@ class Workflow(Generic[P, R]):
         return Beginning(self.version, arguments, self.signature.digest(bound), given)
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
-        """Return a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""
+        """Return a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead.
+        Internal.
+        """
         pid = PersistenceId.checked(self.name, id)
         if isinstance(target, Follower):
             target.keep(self)
@@ -167,6 +170,7 @@ class Workflow(Generic[P, R]):
 
     def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
         """Call the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer match.
+        Internal.
 
         The caller may have sent an argument that this code does not know. That argument is dropped if it had its
         default value. `digest`, the caller's hash of the arguments, shows whether it did.

@@ -88,6 +88,7 @@ class Run:
     __slots__ = ("_execution", "_random", "_seed", "id", "original_id", "version")
 
     def __init__(self, execution: FunctionExecution, id: str, version: int, seed: int) -> None:
+        """Internal."""
         self.id: Final = id
         """The id of the run. In a fork, it is the original's id until the function reaches the fork point."""
         self.original_id: Final = id

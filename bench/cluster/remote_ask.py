@@ -20,7 +20,8 @@ import aiohttp
 import msgpack
 
 import actorkit
-from actorkit.remoting import Connected, Remoting
+from actorkit.remoting.events import Connected
+from actorkit.remoting.remoting import Remoting
 from bench.cluster.remote_echo import MAX_BYTES, Answer, Ask, remoting_of
 from bench.measure import interleaved, result
 from bench.processes import free_port

@@ -15,7 +15,9 @@ from aiohttp import web
 import actorkit
 from actorkit._base.ids import NodeId
 from actorkit.clock import SystemRandomness
-from actorkit.remoting import AiohttpTransport, Peer, Remoting
+from actorkit.remoting.aiohttp_transport import AiohttpTransport
+from actorkit.remoting.events import Peer
+from actorkit.remoting.remoting import Remoting
 
 SECRET = "a secret of the benchmarks, long enough"
 MAX_BYTES = 4 << 20

@@ -16,7 +16,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import actorkit
-from actorkit.actor import Actor, ActorRuntime
+from actorkit.actor import Actor
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock, SystemRandomness
 
 ASKERS = 1_000

@@ -24,7 +24,7 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.replication.documents import NOTHING
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
-from actorkit.remoting import PROTOCOL_VERSIONS
+from actorkit.remoting.handshake import PROTOCOL_VERSIONS
 from actorkit.wire.codec import Codec
 from bench.views.shown import CAPACITY, Availability, Shown
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import dataclasses
 import importlib
 import inspect
 import re
@@ -17,6 +18,9 @@ from docs._ext.source import Definition, Function, definitions, find
 from tests.compatibility.inventory import PUBLIC_MODULES, is_internal
 
 _LINE_MAX = 110
+_OVERLOADS_MAX = 2
+_WITHOUT_MEMBERS = ("MemoryJournal", "PostgresJournal", "SqliteJournal", "JournalSpec")
+"""The protocols describe the methods of the stores, and the members of the test suite are its own fixtures."""
 _RETURNED = (
     "You get these objects from the API and never import them. For example, `self.context` in a handler is an "
     "`EntityContext`, and `pool.reserve` is a `Method`."
@@ -132,8 +136,11 @@ def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str
 
 
 def _shown(found: list[Definition]) -> list[Definition]:
-    """Return the overloads of a function, or else its first definition, which for a property is the getter."""
-    return [each for each in found if "overload" in _decorators(each)] or found[:1]
+    """Return a function's overloads, or its implementation if there are many. For a property, return the getter."""
+    overloads = [each for each in found if "overload" in _decorators(each)]
+    if len(overloads) > _OVERLOADS_MAX:
+        return found[-1:]
+    return overloads or found[:1]
 
 
 def _doc(found: list[Definition]) -> str:
@@ -156,8 +163,7 @@ def _members(cls: Definition, exported: set[ast.stmt]) -> dict[str, list[Definit
     """Return the members of a class, with those of the base classes that have no entry of their own."""
     members: dict[str, list[Definition]] = {}
     for base in _bases(cls):
-        # The methods of these stores are documented once, in the protocols.
-        if base.node not in exported and base.node.name != "ComposedStore":
+        if base.node not in exported and not base.node.name.startswith("_"):
             members |= _members(base, exported)
     own = definitions(cls.module, cls.node.body)
     for constructor in own.get("__init__", ()):
@@ -173,23 +179,35 @@ def _member(name: str, found: list[Definition]) -> str:
     return f"{line}\n{textwrap.indent(rest, '  ')}\n" if rest else line
 
 
+def _is_listed(name: str, found: list[Definition]) -> bool:
+    """Return True for a member that programs use. A class variable without a docstring serves the declaration."""
+    if name.startswith(("_", "test_")) and name != "__call__":
+        return False
+    node = found[0].node
+    if isinstance(node, ast.AnnAssign) and found[0].text(node.annotation).startswith("ClassVar") and not found[0].doc:
+        return False
+    return not _is_hidden(found)
+
+
 def _entry(name: str, found: list[Definition], exported: set[ast.stmt]) -> str:
     signatures = [_signature(name, each, wraps=True) for each in _shown(found)]
     parts = [_doc(found)]
+    if name.endswith("Settings") and not found[0].module.startswith("actorkit.testing"):
+        return f"## {name}\n\nSee [Settings](../settings.md#{name.lower()})."
     if isinstance(found[0].node, ast.ClassDef):
         members = _members(found[0], exported)
-        constructors = _shown(members.get("__init__", []))
-        signatures += [_call(name, _parameters(each), "", wraps=True) for each in constructors]
-        parts.append(_doc(members.get("__init__", [])))
-        public = [
-            _member(member, its)
-            for member, its in members.items()
-            if (member == "__call__" or not member.startswith(("_", "test_"))) and not _is_hidden(its)
-        ]
-        if name.endswith("Settings") and not found[0].module.startswith("actorkit.testing"):
-            parts.append(f"[Settings](../settings.md#{name.lower()}) lists the fields.")
-        elif public:
-            parts += ["**Members**", "\n".join(public).rstrip()]
+        text, attributes = docstrings.split_attributes(found[0].doc)
+        if attributes and attributes.keys() <= members.keys():
+            parts = [docstrings.markdown(text)]
+            for attribute, doc in attributes.items():
+                members[attribute] = [dataclasses.replace(members[attribute][0], doc=doc)]
+        constructor = members.get("__init__", [])
+        if not _is_hidden(constructor):
+            signatures += [_call(name, _parameters(each), "", wraps=True) for each in _shown(constructor)]
+            parts.append(_doc(constructor))
+        listed = [_member(member, its) for member, its in members.items() if _is_listed(member, its)]
+        if listed and name not in _WITHOUT_MEMBERS:
+            parts += ["**Members**", "\n".join(listed).rstrip()]
     code = "\n".join(signatures)
     if "\n" in code:
         head = f"```py\n{code}\n```"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections import Counter
 from collections.abc import Iterator
 
 import click
@@ -12,8 +13,10 @@ from docs._ext import docstrings
 from docs._ext.library import prose, table
 from examples.capacity_service.process.command_line import cli as demo
 
-_SHARED = ("--journal", "--config")
-"""The page explains these options once."""
+_EXPLAINED = ("--journal", "--config")
+"""The page's introduction explains these options."""
+_COMMON_MIN = 4
+"""An option that this many commands have in the same words is described once."""
 
 
 def commands(command: click.Command, name: str, parent: click.Context | None = None) -> Iterator[click.Context]:
@@ -61,21 +64,27 @@ def _argument(argument: click.Parameter) -> str:
     return name if argument.required else f"[{name}]"
 
 
-def _section(context: click.Context) -> str:
+def _rows(command: click.Command) -> list[tuple[str, str]]:
+    return [_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
+
+
+def _is_explained(row: tuple[str, str]) -> bool:
+    return row[0].strip("`").split()[0] in _EXPLAINED
+
+
+def _section(context: click.Context, common: list[tuple[str, str]]) -> str:
     command = context.command
     name = name_of(context)
     usage = [name, *(_argument(each) for each in command.params if isinstance(each, click.Argument))]
     rows = []
     repeated = []
-    of_nodes = [_row(each) for each in main.commands["node"].params if isinstance(each, click.Option)]
-    for option in command.params:
-        if not isinstance(option, click.Option) or option.hidden:
-            continue
-        row = _row(option)
-        if option.opts[0] in _SHARED and not name.startswith("actorkit demo"):
-            usage.append(f"[{row[0].strip('`')}]")
-        elif name == "actorkit worker" and row in of_nodes:
-            repeated.append(f"`{option.opts[0]}`")
+    of_nodes = _rows(main.commands["node"])
+    for row in _rows(command):
+        if row in common or (_is_explained(row) and not name.startswith("actorkit demo")):
+            option = row[0].strip("`")
+            usage.append(option if "Required." in row[1] else f"[{option}]")
+        elif name != "actorkit node" and row in of_nodes:
+            repeated.append(row[0])
         else:
             rows.append(row)
     level = "##" if context.parent is None or context.parent.parent is None else "###"
@@ -90,5 +99,16 @@ def _section(context: click.Context) -> str:
 
 def markdown() -> str:
     overview = [(f"[`{name}`](#actorkit-{name})", prose(purpose)) for name, (_, purpose) in COMMANDS.items()]
-    sections = [_section(each) for each in commands(main, "actorkit") if each.parent is not None]
-    return "\n\n".join(["## Commands", table(("Command", "Purpose"), overview), *sections])
+    contexts = [each for each in commands(main, "actorkit") if each.parent is not None]
+    counts = Counter(row for each in contexts for row in _rows(each.command) if not _is_explained(row))
+    common = sorted(row for row, count in counts.items() if count >= _COMMON_MIN)
+    return "\n\n".join(
+        [
+            "## Commands",
+            table(("Command", "Purpose"), overview),
+            "## Common options",
+            "A command's usage line shows which of these it takes.",
+            table(("Option", "Meaning"), common),
+            *(_section(each, common) for each in contexts),
+        ]
+    )

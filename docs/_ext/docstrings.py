@@ -36,6 +36,13 @@ def _section(title: str, body: str) -> str:
     return "\n".join(f"- {prefix}`{name.strip('`')}`: {prose(text)}" for name, _, text in items)
 
 
+def split_attributes(docstring: str) -> tuple[str, dict[str, str]]:
+    """Return a class's docstring without its last section, ``Attributes:``, and that section's texts by name."""
+    text, _, section = docstring.partition("\n\nAttributes:\n")
+    items = (each.partition(":") for each in re.split(r"\n(?=\S)", textwrap.dedent(section)) if each)
+    return text, {name: " ".join(meaning.split()) for name, _, meaning in items}
+
+
 def _paragraph(text: str) -> str:
     lines = []
     for part in re.split(rf"\n(?={_ITEM.pattern})", text):

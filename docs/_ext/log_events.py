@@ -1,9 +1,8 @@
-"""The reference of log events. Names, levels and fields come from the source, and meanings from log_events.toml."""
+"""The log events that an alert or a guide names. log_events.toml lists them; the source gives levels and fields."""
 
 from __future__ import annotations
 
 import ast
-import itertools
 import re
 import tomllib
 from collections import defaultdict
@@ -14,7 +13,7 @@ from pathlib import Path
 from docs._ext.library import table
 
 _PACKAGE = Path(__file__).parents[2] / "actorkit"
-_NAME = re.compile(r"(?!actorkit\.)[a-z]+\.[a-z_]+\*?")
+_NAME = re.compile(r"(?!actorkit\.)[a-z]+\.[a-z_]+")
 _LEVELS = ("debug", "info", "warning", "error", "critical")
 
 
@@ -32,10 +31,10 @@ def _level(node: ast.AST) -> str | None:
 
 
 def _name(node: ast.expr) -> str | None:
-    """Return the event name that a string literal spells. ``*`` stands for a formatted part."""
-    parts = node.values if isinstance(node, ast.JoinedStr) else [node]
-    text = "".join(str(part.value) if isinstance(part, ast.Constant) else "*" for part in parts)
-    return text if _NAME.fullmatch(text) else None
+    """Return the event name that a string literal spells."""
+    if isinstance(node, ast.Constant) and _NAME.fullmatch(str(node.value)):
+        return str(node.value)
+    return None
 
 
 def _in_module(tree: ast.Module) -> Iterator[tuple[str, set[str], set[str]]]:
@@ -77,18 +76,16 @@ def meanings() -> dict[str, str]:
 
 def markdown() -> str:
     events, texts = in_the_source(), meanings()
-    if differing := sorted(events.keys() ^ texts.keys()):
-        raise ValueError(f"The source and docs/_ext/log_events.toml disagree on {differing}. Add or remove them there.")
-    sections = []
-    for group, names in itertools.groupby(events, lambda name: name.partition(".")[0]):
-        rows = [
-            (
-                f"`{name}`",
-                ", ".join(level for level in _LEVELS if level in events[name].levels),
-                ", ".join(f"`{each}`" for each in sorted(events[name].fields)),
-                texts[name],
-            )
-            for name in names
-        ]
-        sections.append(f"## {group}\n\n{table(('Event', 'Level', 'Fields', 'Meaning'), rows)}")
-    return "\n\n".join(sections)
+    missing = sorted(texts.keys() - events.keys())
+    if missing:
+        raise ValueError(f"docs/_ext/log_events.toml lists {missing}, which the source never logs. Remove them there.")
+    rows = [
+        (
+            f"`{name}`",
+            ", ".join(level for level in _LEVELS if level in events[name].levels),
+            ", ".join(f"`{each}`" for each in sorted(events[name].fields)),
+            texts[name],
+        )
+        for name in sorted(texts)
+    ]
+    return table(("Event", "Level", "Fields", "Meaning"), rows)

@@ -1,4 +1,4 @@
-"""The settings reference: every class whose name ends in ``Settings``, with the docstrings of its fields."""
+"""The settings reference: the settings that a guide names with their docstrings, and the others in one line each."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import ast
 import dataclasses
 import inspect
 import itertools
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,6 +16,30 @@ import actorkit
 from actorkit.cli.member_config import setting_groups
 from actorkit.http import ApiSettings
 from docs._ext.library import prose, summary, table
+
+STABLE = {
+    "ActorSettings": "supervision",
+    "ApiSettings": "body_max_bytes stream_lifetime_s",
+    "ClusterSettings": "lease_s",
+    "PersistenceSettings": "clocks_differ_max_s convoys deadline_default_s keys_max keys_window_s",
+    "PostgresSettings": "lock_directory",
+    "ProjectionSettings": "stop_timeout_s tell_at_once",
+    "ReadModelSettings": "subscribers_max waiting_max",
+    "RemotingSettings": "idle_timeout_s",
+    "ShardedSettings": "drain_timeout_s",
+    "ShardingSettings": """
+        deliveries_max due_poll_s entities_max entities_max_bytes lane_max_messages passivate_after_s shed_load
+    """,
+    "WorkflowSettings": "pools requests_max stop_timeout_s threads_max",
+}
+"""The settings that a guide, an example or "The ten that matter" names. All others are listed under "Tuning"."""
+
+_TUNING = (
+    "Change one of these only if an error names it, or a measurement tells you to. They may be renamed or removed in "
+    "any release, and their defaults may change. Your editor shows more about each, from its docstring."
+)
+_HEAD = ("Setting", "Default", "Meaning")
+_Row = tuple[str, str, str]
 
 
 def _is_settings(cls: object) -> bool:
@@ -49,33 +74,62 @@ def shown(name: str, value: object) -> str:
     return f"{value:,}" if isinstance(value, int | float) else f"`{type(value).__name__}()`"
 
 
-def _sections(cls: type, path: str, key: str, seen: set[type]) -> Iterator[str]:
-    if cls in seen:
-        return
-    seen.add(cls)
-    rows, nested = [], []
+def _one_line(text: str) -> str:
+    """Return the first sentence of a setting's description, and the rules that its value must follow."""
+    first, *others = re.split(r"(?<=\.) (?=[A-Z`])", text)
+    rules = [each for each in others if each.startswith(("Keep ", "Use ", "At most ", "It must ", "The value must "))]
+    return " ".join([first, *rules])
+
+
+def _groups(cls: type, key: str) -> Iterator[tuple[type, str]]:
+    """Yield a class of settings and those inside it, each with its table in the file."""
+    yield cls, key
+    for name, _, _ in _fields(cls):
+        inner = type(_default(cls, name))
+        if _is_settings(inner):
+            yield from _groups(inner, f"{key}.{name}".lstrip("."))
+
+
+def _rows(cls: type) -> tuple[list[_Row], list[_Row]]:
+    """Return the rows for the section of a class, and those for "Tuning"."""
+    stable = []
+    tuning = []
     for name, written, text in _fields(cls):
         default = _default(cls, name)
+        value = shown(name, default) if written else "required"
         if _is_settings(type(default)):
-            nested.append((type(default), f"{path or cls.__name__}.{name}", f"{key}.{name}".lstrip(".")))
-            text = f"{prose(text)} See [{type(default).__name__}](#{type(default).__name__.lower()}).".lstrip()
+            group = type(default).__name__
+            stable.append((f"`{name}`", f"[{value}](#{group.lower()})", prose(text)))
+        elif name in STABLE.get(cls.__name__, "").split():
+            stable.append((f"`{name}`", value, prose(text)))
         else:
-            text = prose(text)
-        rows.append((f"`{name}`", shown(name, default) if written else "required", text))
-    module = "actorkit" if cls.__name__ in actorkit.__all__ else cls.__module__.removesuffix(".settings")
-    place = f" It is the value of `{path}`." if path else ""
+            tuning.append((f"`{cls.__name__}.{name}`", value, _one_line(prose(text))))
+    return stable, tuning
+
+
+def _introduction(cls: type, key: str) -> str:
+    sentences = [prose(summary(cls))]
+    if cls.__name__ not in actorkit.__all__:
+        sentences.append(f"Import it from `{cls.__module__.removesuffix('.settings')}`.")
     if key:
-        place += f" In the file, its table is `[{key}]`."
-    yield f"## {cls.__name__}\n\n{prose(summary(cls))}\n\nImport it from `{module}`.{place}"
-    yield table(("Setting", "Default", "Meaning"), rows)
-    for each, its_path, its_key in nested:
-        yield from _sections(each, its_path, its_key, seen)
+        sentences.append(f"Its table in the file is `[{key}]`.")
+    return " ".join(sentences)
 
 
 def markdown() -> str:
-    seen: set[type] = set()
+    roots = [(type(group), ".".join(key)) for key, group in setting_groups(with_projection=True)]
+    keys: dict[type, str] = {}
+    for root, root_key in [*roots, (ApiSettings, "")]:
+        for cls, key in _groups(root, root_key):
+            keys.setdefault(cls, key)
     parts = []
-    for key, group in setting_groups(with_projection=True):
-        parts += _sections(type(group), "", ".".join(key), seen)
-    parts += _sections(ApiSettings, "", "", seen)
-    return "\n\n".join(parts)
+    tuning = []
+    for cls, key in keys.items():
+        stable, others = _rows(cls)
+        tuning += others
+        parts += [f"## {cls.__name__}", _introduction(cls, key)]
+        if stable:
+            parts.append(table(_HEAD, stable))
+        else:
+            parts.append("Its settings are under [Tuning](#tuning).")
+    return "\n\n".join([*parts, "## Tuning", _TUNING, table(_HEAD, tuning)])

@@ -12,7 +12,8 @@ import structlog
 import uvloop
 
 from actorkit import logs
-from actorkit.actor import Actor, ActorRuntime
+from actorkit.actor import Actor
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from tests.support.loops import VirtualLoop
 

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from actorkit.actor import ActorRuntime, DeadLetter, DeadLetters, Reason
+from actorkit.actor import DeadLetter, DeadLetters, Reason
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.errors import Unavailable
 
 from .conftest import Recorder

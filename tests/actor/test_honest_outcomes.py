@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, Directive, SupervisionStrategy, by_type
+from actorkit.actor import Actor, ActorRef, ActorSettings, Directive, SupervisionStrategy, by_type
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import ActorkitError, HandlerFailed, OutcomeUnknown, Overloaded, Rejected, Unavailable
 

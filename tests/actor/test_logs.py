@@ -12,7 +12,8 @@ import pytest
 import structlog
 
 from actorkit import logs
-from actorkit.actor import Actor, ActorRuntime
+from actorkit.actor import Actor
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.errors import HandlerFailed
 
 from .conftest import Recorder

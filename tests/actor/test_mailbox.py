@@ -9,8 +9,9 @@ import pytest
 
 from actorkit._base.ids import ActorPath
 from actorkit._util.deadlines import Deadlines
-from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, DeadLetters, Reason
+from actorkit.actor import Actor, ActorRef, ActorSettings, DeadLetters, Reason
 from actorkit.actor.mailbox import Mailbox
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import ActorStopped, ConfigurationError, Overloaded, Unavailable
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from actorkit.actor import Actor, ActorRuntime
+from actorkit.actor import Actor
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.errors import Unavailable
 
 from .conftest import Recorder

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from actorkit import logs
-from actorkit.actor import Actor, ActorRef, ActorRuntime
+from actorkit.actor import Actor, ActorRef
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable
 

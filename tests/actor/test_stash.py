@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from actorkit.actor import Actor, ActorRuntime, ActorSettings, Reason, Signal, StashFull
+from actorkit.actor import Actor, ActorSettings, Reason, Signal, StashFull
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, Unavailable
 

@@ -7,7 +7,8 @@ from typing import Any, ClassVar
 
 import pytest
 
-from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, Directive, SupervisionStrategy, by_type
+from actorkit.actor import Actor, ActorRef, ActorSettings, Directive, SupervisionStrategy, by_type
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.actor.supervision import RestartHistory, supervise
 from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, Unavailable

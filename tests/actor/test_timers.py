@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from actorkit.actor import ActorRuntime, ActorSettings, Timers
+from actorkit.actor import ActorSettings, Timers
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import Overloaded
 

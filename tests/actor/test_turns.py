@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from actorkit import logs
-from actorkit.actor import Actor, ActorRuntime, ActorSettings
+from actorkit.actor import Actor, ActorSettings
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.clock import SystemClock
 from actorkit.errors import HandlerFailed, OutcomeUnknown, Rejected, Unavailable
 

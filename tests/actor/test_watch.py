@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from actorkit.actor import ActorRef, ActorRuntime, Directive, Signal, SupervisionStrategy, Terminated
+from actorkit.actor import ActorRef, Directive, Signal, SupervisionStrategy, Terminated
+from actorkit.actor.runtime import ActorRuntime
 from actorkit.errors import HandlerFailed, Rejected
 
 from .conftest import Recorder

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import ConfigurationError, JournalCorrupt
-from actorkit.journal.archive import archive_journal, check_archive, move_archive
-from actorkit.journal.archive.archiver import segments_of
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.archive.archiver import check_archive, move_archive, segments_of
 from actorkit.journal.archive.files import ArchiveFiles, _Directory
 from actorkit.journal.archive.segments import decode_segment
 from actorkit.journal.memory import MemoryJournal

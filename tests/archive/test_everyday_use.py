@@ -14,7 +14,8 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem, Rejected, Run, SystemSettings, workflow
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, RecoveryFailed
-from actorkit.journal.archive import archive_journal, move_archive
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.archive.archiver import move_archive
 from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.postgres.migrations import REVISIONS
 from actorkit.journal.settings import ArchiveSettings, SqliteSettings

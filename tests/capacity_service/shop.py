@@ -10,7 +10,10 @@ from random import Random
 from typing import Any, NamedTuple
 
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.testing.checkers import Recorder, audit_journal, check_linearizable, check_snapshots, render
+from actorkit.testing.checkers import Recorder
+from actorkit.testing.checkers.journal_audit import audit_journal, check_snapshots
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.checkers.report import render
 from examples.capacity_service.checks.invariants import (
     check_holds_ended,
     check_listed,

@@ -12,7 +12,9 @@ from hypothesis import strategies as st
 
 from actorkit import Rejected
 from actorkit.journal.protocols import Recorded
-from actorkit.testing.checkers import Operation, Recorder, Verdict, check_entity, render
+from actorkit.testing.checkers import Operation, Recorder
+from actorkit.testing.checkers.linearizability import Verdict, check_entity
+from actorkit.testing.checkers.report import render
 from examples.capacity_service.checks.invariants import check_pools, pools_of
 from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.domain import PoolChange, PoolState, Reserved, change, release, reserve

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from actorkit import OutcomeUnknown, Overloaded, Rejected, Unavailable
-from actorkit.testing.checkers import History, HistoryError, Operation, Outcome, Recorder
+from actorkit.testing.checkers import History, Operation, Outcome, Recorder
+from actorkit.testing.checkers.history import HistoryError
 
 
 def recorded() -> History:

@@ -10,17 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actorkit.testing.checkers import (
-    History,
-    Model,
-    Operation,
-    Outcome,
-    Verdict,
-    check_entity,
-    check_linearizable,
-    render,
-)
+from actorkit.testing.checkers import History, Model, Operation, Outcome
 from actorkit.testing.checkers.attempts import Effect, effects_of
+from actorkit.testing.checkers.linearizability import Verdict, check_entity, check_linearizable
+from actorkit.testing.checkers.report import render
 from actorkit.testing.checkers.search import search
 from tests.checkers.models import Counter, KeyedCounter, Register, Shelf, brute_force, mutated, right_history
 

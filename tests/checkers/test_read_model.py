@@ -8,15 +8,9 @@ from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.readmodel.reading.index import Entry
-from actorkit.testing.checkers import (
-    Reading,
-    Seen,
-    Violation,
-    check_converged,
-    check_limits,
-    check_seen,
-    read_published,
-)
+from actorkit.testing.checkers import Violation
+from actorkit.testing.checkers.bounds import Reading, check_limits
+from actorkit.testing.checkers.read_model import Seen, check_converged, check_seen, read_published
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 

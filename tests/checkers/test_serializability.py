@@ -15,20 +15,12 @@ from actorkit.errors import HandlerFailed, IdempotencyKeyReused, OutcomeUnknown,
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Gap, Promise, Recorded, ShardStatus
 from actorkit.persistence.records import encode_outcome, encode_rejection, with_transaction
-from actorkit.testing.checkers import (
-    Contents,
-    History,
-    HistoryError,
-    Model,
-    Operation,
-    Outcome,
-    Recorder,
-    audit_journal,
-    check_acknowledged,
-    check_linearizable,
-    check_serializable,
-    render,
-)
+from actorkit.testing.checkers import History, Model, Operation, Outcome, Recorder, check_serializable
+from actorkit.testing.checkers.contents import Contents
+from actorkit.testing.checkers.history import HistoryError
+from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.checkers.report import render
 from actorkit.transactions.records import CallRecord, Share, TransactionRecord, encode_record
 
 Leg = tuple[str, int | None]

@@ -10,7 +10,8 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange
 from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing.simulation import Fault, FaultPlan, NodeSettings, StoreSettings, World
+from actorkit.testing.simulation import Fault, FaultPlan, NodeSettings, World
+from actorkit.testing.simulation.store import StoreSettings
 from tests.cluster.worlds import SHARDS, Added, Sum, cut, formed, run_until
 from tests.simulation.pool_world import ClientMachine
 

@@ -23,6 +23,49 @@ _CONTEXT = (
     "|log_fields|made|nested_context|note|once|onward|over|reminders|reply|run|sends|settles|size_bytes|stored"
     "|stream_origin|system|time_us"
 )
+_WITHDRAWN = {
+    "actor": "ActorRuntime",
+    "clock": "SystemRandomness",
+    "cluster": "Cluster",
+    "errors": (
+        "FrameError|HandshakeFailed|MessageTooLarge|NotJoined|SimulationError|UndecodableEvent|UndecodableMessage"
+        "|UnknownEvent|UnknownEventVersion|UnknownMessage|UpdateRefused|WireError"
+    ),
+    "journal.archive": "check_archive|move_archive",
+    "journal.protocols": "KeptStore|Row",
+    "journal.removal": "Gaps|gaps_in|gaps_of|last_records|newest_origin|removal_store",
+    "journal.urls": "journal_from_url",
+    "limits": "ExpiredPermit|OverriddenRule|(Key|Limit|Override|Permit)Status|list_limits|read_limit",
+    "logs": "current|drain|here|logger",
+    "operations": "shards_of",
+    "readmodel": "Anything|OneOf|Range",
+    "remoting": (
+        "AiohttpTransport|Connected|Disconnected|PROTOCOL_VERSIONS|Peer|PeerEvent|Remoting|RemotingCounters|Unreachable"
+    ),
+    "schedules": "list_schedules|read_schedule",
+    "testing.checkers": (
+        "Contents|EntityVerdict|HistoryError|Reading|Seen|Verdict|audit_journal|read_published|render"
+        "|check_(acknowledged|converged|entity|limits|linearizable|seen|snapshots)"
+    ),
+    "testing.simulation": (
+        "Client|FaultKind|MachineClock|Network|NetworkSettings|Node|Process|SeededRandomness|SimulatedLoop"
+        "|SimulatedStore|StoreSettings|stream|swarm"
+    ),
+    "wire": r"\w+",
+    "workers": "Pool(Key|Status|Step)|UnservedStep|WorkerStatus|list_pools|read_pool",
+}
+_INTERNAL_MEMBERS = (
+    r"ActorSystem\.(clustering|entity_type|projection_engines|relay|runner|sharded|standby|started_s)"
+    r"|Member\.(lacks|number|protocol|supports|unreached)|Workflow\.(beginning|body|reference|runs)"
+    r"|World\.(add_nodes|complaints|did|heal_at_s|spawn|split_store|store|stores)"
+    r"|\w+\.(event_downcaster|rebuild)|ActorRef\.mailbox|DeadLetters\.record|Timers\.close"
+    r"|Projection\.tables|Table\.version_name|Given\.setting|SimulatedClient\.(keep|result)"
+    r"|(ActorSystems|SimulatedClusters)\.report"
+)
+_INTERNAL_CONSTRUCTORS = (
+    "ActorRef|DeadLetters|Dependency|Derived|Given|Hold|LivePage|Query|Received|Run|RunReference|SimulatedClient"
+    "|SimulatedCluster|Then|Timers|Transaction|View|Workflow|Writes"
+)
 
 INTENDED = {
     "Every deprecated name, argument, flag, route and setting is gone": [
@@ -33,7 +76,7 @@ INTENDED = {
         r"route service (GET|HEAD|POST) /(metrics|cluster/(members|shards|drain)): is gone",
         r"metric service .*: is gone",
         _gone(r"(Actor|Probe)\.(restarting|__init_subclass__)"),
-        _gone(r"ActorContext\.(requeue|system)|ActorRuntime\.(clock|loop|randomness|settings)|Timers\.__len__"),
+        _gone(r"ActorContext\.(requeue|system)|Timers\.__len__"),
         _gone(r"ActorSystem\.(ask|cluster_events|courier|own_all_shards|singleton)"),
         _gone(r"Member\.(gone|reachability|roles|weight)|Status\.(DOWN|LEFT|gone)"),
         _gone(r"History\.merged|Then\.(and_when_timer|cancels_timer|starts_timer)"),
@@ -47,6 +90,11 @@ INTENDED = {
         rf"setting SystemSettings\.(cluster\.({_CLUSTER})(\.\w+)?|sharding\.({_SHARDING})): is gone",
         rf"setting SystemSettings\.persistence\.({_PERSISTENCE}): is gone",
         r"setting SystemSettings\.readmodel\.(check_s|flush_alone_s|push_all_max|push_peers|relay_after_s): is gone",
+    ],
+    "The reference lists only what programs need": [
+        *(rf"name actorkit\.{module}:({names}): is (gone|no longer public)" for module, names in _WITHDRAWN.items()),
+        rf"name actorkit[\w.]*:({_INTERNAL_MEMBERS}): is no longer public",
+        rf"name actorkit[\w.]*:({_INTERNAL_CONSTRUCTORS}): has no public constructor",
     ],
     "`changes(after=...)` raises `InvalidCursor`": [r"name actorkit\.readmodel:Changes: .*"],
     "`WorkflowSettings.keys_by_arguments` is gone": [

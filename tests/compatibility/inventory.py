@@ -62,7 +62,6 @@ PUBLIC_MODULES = (
     "actorkit.testing.checkers",
     "actorkit.testing.contract",
     "actorkit.testing.simulation",
-    "actorkit.wire",
     "actorkit.workers",
 )
 """The names in ``__all__`` of these modules are public. The API reference is generated from this list."""
@@ -102,7 +101,8 @@ def names(wanted):
         with suppress(ImportError):
             parent = importlib.import_module(module)
             value = getattr(parent, name) if hasattr(parent, name) else importlib.import_module(f"{module}.{name}")
-            is_marked = _is_ours(value) and is_internal(value.__doc__)
+            is_exported = inspect.ismodule(value) or name in getattr(parent, "__all__", [name])
+            is_marked = not is_exported or (_is_ours(value) and is_internal(value.__doc__))
             for path, entry in describe(f"name {module}:{name}", value):
                 if is_marked:
                     entry["internal"] = True
@@ -118,6 +118,8 @@ def describe(path, value):
     if not issubclass(value, enum.Enum):
         own = inspect.isfunction(value.__init__) and _is_ours(value.__init__)  # else __new__ would hide it
         entry["parameters"] = (_parameters(value.__init__) or [])[1:] if own else _parameters(value)
+        if own and is_internal(value.__init__.__doc__):
+            entry["parameters"] = None
     if issubclass(value, BaseException):
         entry["bases"] = [base.__name__ for base in value.__mro__[1:]]
     yield path, entry

@@ -68,6 +68,8 @@ def entry_breaks(old, new):
             yield f"took {least} to {most} arguments and takes {least_now} to {most_now}"
     elif old.get("parameters") is not None and new.get("parameters") is not None:
         yield from call_breaks(old["parameters"], new["parameters"])
+    elif old.get("parameters") is not None and old["kind"] == "class":
+        yield "has no public constructor"
     yield from (f"is no longer a {base}" for base in old.get("bases", ()) if base not in new.get("bases", ()))
 
 
@@ -75,15 +77,23 @@ def _counts(arguments):
     return sum(required for required, _ in arguments), sum(n if n > 0 else float("inf") for _, n in arguments)
 
 
+def _is_withdrawn(old, new):
+    return new.get("internal", False) and not old.get("internal", False)
+
+
 def breaks(old, new):
-    """Return one line for each break. The members of a missing class and the flags of a missing command are implied."""
+    """Return one line for each break. The members of a missing or internal class or command are implied."""
     lines = []
     for path, entry in old.items():
         parent = re.sub(r"\.\w+$" if path.startswith("name ") else r" \S+$", "", path)
-        if path in new:
-            lines += [f"{path}: {what}" for what in entry_breaks(entry, new[path])]
-        elif parent == path or parent not in old or parent in new:
+        if parent != path and parent in old and (parent not in new or _is_withdrawn(old[parent], new[parent])):
+            continue
+        if path not in new:
             lines.append(f"{path}: is gone")
+        elif _is_withdrawn(entry, new[path]):
+            lines.append(f"{path}: is no longer public")
+        else:
+            lines += [f"{path}: {what}" for what in entry_breaks(entry, new[path])]
     return lines
 
 

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem, Worker
-from actorkit.limits import read_limit
-from actorkit.workers import read_pool
+from actorkit.limits.listing import read_limit
+from actorkit.workers.listing import read_pool
 from tests.compatibility import paused_queues as app
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from actorkit import ActorSystem, Worker
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.per_node import worker_links
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from tests.compatibility import paused_queues as app

@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.limits import entity as limits
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.workflow.storage import transitions
 from tests.compatibility import owned_steps
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release

@@ -6,7 +6,8 @@ from itertools import permutations
 import pytest
 
 from actorkit.sharding.placement import place
-from actorkit.testing.checkers import check_linearizable, render
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.checkers.report import render
 from examples.capacity_service.checks.model import PoolModel
 from tests.capacity_service.shop import Shop
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release

@@ -46,6 +46,20 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
     ]
 
 
+def test_a_name_a_method_and_a_constructor_that_leave_the_reference_are_noticed(monkeypatch):
+    wanted = [("actorkit", "ActorSystem"), ("actorkit", "Vault")]
+    old = json.loads(surface.record_text(dict(inventory.names(wanted))))
+    monkeypatch.setattr(actorkit, "__all__", ["ActorSystem"])
+    monkeypatch.setattr(actorkit.ActorSystem.__init__, "__doc__", "Internal.")
+    new = dict(inventory.names(wanted))
+    new["name actorkit:ActorSystem.state_at"]["internal"] = True
+    assert surface.breaks(old, new) == [
+        "name actorkit:ActorSystem: has no public constructor",
+        "name actorkit:ActorSystem.state_at: is no longer public",
+        "name actorkit:Vault: is no longer public",
+    ]
+
+
 def test_a_property_that_returns_a_callable_is_compared_like_a_method():
     signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
 

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from actorkit import Worker, Workers, step
 from actorkit.testing import ActorSystems
 from actorkit.testing.systems import ALONE
-from actorkit.workers import entity, read_pool
+from actorkit.workers import entity
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.settings import WorkflowSettings
 from tests.costs.counting import counted_calls, counting_journal
 

@@ -31,6 +31,9 @@ CURRENT = {
     page: page.read_text().partition(reference.MARK)[0] for page in PAGES if not page.name.startswith("upgrade-")
 }
 """The text that is written by hand. The upgrade guides are left out, because they name what was removed."""
+GUIDES = [
+    text for page, text in CURRENT.items() if page.parent.name not in ("reference", "explanation", "contributing")
+]
 
 
 def defaults(of):
@@ -44,15 +47,28 @@ def defaults(of):
 
 def test_every_setting_is_listed_with_its_default_and_meaning():
     sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", settings.markdown(), re.MULTILINE | re.DOTALL))
+    rows = {(cls, name): rest for cls, text in sections.items() for name, rest in re.findall(r"\| `(\w+)` (.*)", text)}
+    rows |= {(cls, name): rest for cls, name, rest in re.findall(r"\| `(\w+)\.(\w+)` (.*)", sections["Tuning"])}
     for root in (SystemSettings(), SqliteSettings(), PostgresSettings(), ProjectionSettings()):
         for cls, name, value in defaults(root):
-            row = rf"^\| `{name}` \| {re.escape(settings.shown(name, value))} \| [^ |]"
-            assert re.search(row, sections[cls], re.MULTILINE), (cls, name)
-    assert "| `answers_max_bytes` | 64 MiB |" in sections["PersistenceSettings"]
-    assert "| `calls_max` | 50,000 |" in sections["PersistenceSettings"]
+            assert re.match(rf"\| \[?{re.escape(settings.shown(name, value))}\S* \| [^ |]", rows[cls, name]), (
+                cls,
+                name,
+            )
+    assert "| `keys_window_s` | 93,600 |" in sections["PersistenceSettings"]
+    assert "| `PersistenceSettings.answers_max_bytes` | 64 MiB |" in sections["Tuning"]
+    assert rows["WriterSettings", "append_timeout_s"].endswith("Keep it above the store's own timeouts. |")
     named = {each for text in CURRENT.values() for each in re.findall(r"`(\w+Settings)\.(\w+)`", text)}
     assert named
-    assert [(cls, name) for cls, name in named if f"| `{name}` |" not in sections[cls]] == []
+    assert named - rows.keys() == set()
+
+
+def test_no_setting_that_a_guide_names_is_under_tuning():
+    named = {each for text in GUIDES for each in re.findall(r"`\w+Settings\.\w+`", text)}
+    tuning = settings.markdown().partition("\n## Tuning\n")[2]
+    assert named
+    assert tuning
+    assert [each for each in named if each in tuning] == [], "Add them to STABLE in docs/_ext/settings.py."
 
 
 async def exposed():
@@ -71,14 +87,19 @@ def test_every_metric_is_listed():
     assert [name for name in named if f"`{name}`" not in page] == []
 
 
-def test_every_log_event_is_listed():
+def test_every_log_event_that_an_alert_or_a_guide_names_is_listed():
     page = log_events.markdown()
-    assert "| `workflow.held` | error | `run`, `why` | " in page
-    assert "| `leases.not_acquired` | warning | `why` | " in page, "named by the caller of a logging function"
-    assert "| `cluster.member_*` | debug, info, warning | " in page
-    named = re.findall(r"`([a-z]+\.[a-z_]+)`", CURRENT[DOCS / "how-to" / "troubleshooting.md"])
-    groups = {name.partition(".")[0] for name in log_events.meanings()}
-    assert {name for name in named if name.partition(".")[0] in groups} <= log_events.meanings().keys()
+    assert "| `cluster.excluded` | warning | `hint`, `node`, `why` | " in page
+    assert "| `cluster.not_announced` | warning | `why` | " in page, "named by the caller of a logging function"
+    assert "| `workflow.version_lowered` | info, warning | " in page
+    listed = log_events.meanings().keys()
+    logged = log_events.in_the_source().keys()
+    texts = [*GUIDES, (PROJECT / "deploy" / "monitoring" / "alerts.yaml").read_text()]
+    named = {name for text in texts for name in re.findall(r"\b[a-z]+\.[a-z_]+\b", text)}
+    assert (named & logged) - listed == set(), "Add them to docs/_ext/log_events.toml."
+    in_troubleshooting = re.findall(r"`([a-z]+\.[a-z_]+)`", CURRENT[DOCS / "how-to" / "troubleshooting.md"])
+    groups = {name.partition(".")[0] for name in logged}
+    assert {name for name in in_troubleshooting if name.partition(".")[0] in groups} <= listed
 
 
 def test_every_guarantee_has_tests_and_every_marker_a_guarantee():
@@ -113,6 +134,7 @@ def test_every_public_name_is_on_its_modules_page():
         assert f"\n## {name}\n" in pages["actorkit"], name
     assert "\n## EntityContext\n" in pages["returned"]
     assert "- `async leave(*, after_s: float = 0.0) -> None` — Hand off all shards" in pages["actorkit"]
+    assert "- `time: datetime` — When the command ran" in pages["actorkit"], "from the section Attributes"
     assert "  - `after_s`: Seconds to wait" in pages["actorkit"]
     assert "[`Rejected`](actorkit.md#rejected)" in pages["actorkit.errors"]
     assert [name for name, text in pages.items() if str(PROJECT) in text or " at 0x" in text] == []
@@ -121,10 +143,11 @@ def test_every_public_name_is_on_its_modules_page():
 def test_the_reference_shows_nothing_that_is_marked_as_internal():
     pages = api.pages()
     assert [name for name, text in pages.items() if re.search(r"Internal|own use|Only actorkit", text)] == []
-    assert "with_latency_s" not in pages["actorkit.cluster"], "a method"
-    assert "on_heartbeat" not in pages["actorkit.cluster"], "an attribute"
+    assert "`static rebuild(" not in pages["actorkit"], "a method"
+    assert "`relay: " not in pages["actorkit"], "an attribute"
     assert "`async apply(" not in pages["actorkit.sql"], "an inherited method"
-    assert "## InProgress" not in pages["actorkit.logs"], "a class"
+    assert "\nQuery(" not in pages["actorkit.readmodel"], "a constructor"
+    assert "`appliers: " not in pages["actorkit"], "a class variable without a docstring"
     assert "## PresenceHost" not in pages["returned"], "only an internal member returns it"
 
 
@@ -217,5 +240,9 @@ def test_every_command_and_option_is_listed():
         section = sections[cli.name_of(context)]
         options = [each for each in context.command.params if isinstance(each, click.Option) and not each.hidden]
         assert [each.opts[0] for each in options if each.opts[0] not in section] == []
+    assert (
+        "`actorkit dead-letters list --database URL [--config FILE] [--json]`" in sections["actorkit dead-letters list"]
+    )
+    assert cli.markdown().count("Print JSON instead of a table.") == 1
     assert "| `--grace-s N` |" in sections["actorkit node"]
     assert "Default: `25.0`. `ACTORKIT_GRACE_S` |" in sections["actorkit node"]

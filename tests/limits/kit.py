@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import Limit, Rule, step
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.testing.simulation.faults import swarm
 
 NAME = "lim-gpu"

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from actorkit import Rule, RunCancelled
 from actorkit.errors import ConfigurationError
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.persistence.records import decode_metadata
 from tests.limits.jobs import finish, lim_job, start
 from tests.limits.kit import NAME, counts, declare, fresh_usage, usage  # noqa: F401

@@ -12,7 +12,7 @@ from actorkit import Limit, Rejected, Rule, Run, RunCancelled, step, workflow
 from actorkit._util import slices
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits import entity as limit_entity
-from actorkit.limits import list_limits, read_limit
+from actorkit.limits.listing import list_limits, read_limit
 from actorkit.persistence.records import decode_metadata
 from actorkit.testing import killed_everywhere, replayed_everywhere, to
 from actorkit.workflow.function.execution import FunctionExecution

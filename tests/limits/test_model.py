@@ -27,7 +27,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.limits import entity as limit_entity
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.support.tiers import slow_after

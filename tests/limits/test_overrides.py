@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from actorkit import Event, PersistentActor, Rejected, Rule, Run, State, applies, command, context, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.limits import entity as limit_entity
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.limits.overrides import Override, rule_in_force, with_override
 from actorkit.testing import ActorSystems, killed_everywhere, to
 from tests.limits.jobs import finish, lim_job, start

@@ -8,8 +8,8 @@ import pytest
 
 from actorkit import ActorSystem, Cron, Debounce, Rule, Run, Schedule, workflow
 from actorkit.limits import entity as limit_entity
-from actorkit.limits import read_limit
 from actorkit.limits.entity import LimitEntity
+from actorkit.limits.listing import read_limit
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use  # noqa: F401
 from tests.sharding.retention.conftest import journal  # noqa: F401

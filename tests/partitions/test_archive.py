@@ -9,7 +9,8 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.archive import archive_journal, move_archive
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.archive.archiver import move_archive
 from actorkit.journal.partitioned.groups import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.tools.copying import copy_journal

@@ -14,10 +14,10 @@ from actorkit._node.admin.messages import resolve_rejected
 from actorkit._node.console import caching
 from actorkit._node.console.rendering import url
 from actorkit.errors import JournalUnavailable
-from actorkit.limits import list_limits
+from actorkit.limits.listing import list_limits
 from actorkit.projection import Projections
-from actorkit.schedules import list_schedules
-from actorkit.workers import list_pools
+from actorkit.schedules.listing import list_schedules
+from actorkit.workers.listing import list_pools
 from tests.node.console.bank import SCHEDULES, ConAccount, ConTotals, con_queue
 from tests.node.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
 from tests.node.console.visitor import Visitor, bearer

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from actorkit import Limit, Rule, Run, Worker, Workers, step, workflow
 from actorkit._base.ids import shard_of
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.per_node.pause_copy import PauseCopy
 from actorkit.workflow.storage.pause_list import PAUSE_LIST

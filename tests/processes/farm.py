@@ -14,7 +14,7 @@ import psutil
 from actorkit import ActorSystem, SystemSettings
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from tests.processes.nodes import PROJECT
 from tests.support.waiting import PATIENCE_S, until
 

@@ -12,7 +12,7 @@ from actorkit.journal.records import EventPage, Recorded, StreamStart, Tail
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing.simulation.store import StoreConnection
-from actorkit.wire import Codec
+from actorkit.wire.codec import Codec
 from tests.support.waiting import until
 
 IDS = [f"i{number}" for number in range(30)]

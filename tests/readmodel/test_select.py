@@ -22,7 +22,8 @@ from actorkit import Sealed
 from actorkit.errors import DeclarationError, InvalidCursor
 from actorkit.persistence.indexes import by, by_range, declared_indexes
 from actorkit.problems import Problem
-from actorkit.readmodel import Entry, OneOf, Query, Range, after, at_least, at_most, before, between, one_of
+from actorkit.readmodel import Entry, Query, after, at_least, at_most, before, between, one_of
+from actorkit.readmodel.conditions import OneOf, Range
 from actorkit.readmodel.reading import index, ordered, totals
 from tests.readmodel.blog import Post, Posts, all_ids
 

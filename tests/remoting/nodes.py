@@ -5,9 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from actorkit._base.ids import NodeId
-from actorkit.remoting import Connected, Disconnected, Peer, PeerEvent, Remoting, RemotingSettings
+from actorkit.remoting import RemotingSettings
+from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
-from actorkit.testing.simulation import Network, Process, SeededRandomness, SimulatedLoop, stream
+from actorkit.remoting.remoting import Remoting
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.network import Network
+from actorkit.testing.simulation.process import Process
+from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.simulation.transport import SimulatedTransport, TcpSettings
 
 VERSION = PROTOCOL_VERSIONS[1]

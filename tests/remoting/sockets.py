@@ -10,9 +10,11 @@ import aiohttp
 
 from actorkit._base.ids import NodeId
 from actorkit.clock import SystemRandomness
-from actorkit.remoting import AiohttpTransport, Peer, PeerEvent, Remoting, RemotingSettings, TlsContexts
-from actorkit.remoting.aiohttp_transport import PATH
+from actorkit.remoting import RemotingSettings, TlsContexts
+from actorkit.remoting.aiohttp_transport import PATH, AiohttpTransport
+from actorkit.remoting.events import Peer, PeerEvent
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
+from actorkit.remoting.remoting import Remoting
 from tests.remoting.nodes import SECRET, Note
 
 

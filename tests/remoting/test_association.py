@@ -14,9 +14,9 @@ from actorkit._base.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.handshake import Challenge, Hello, Local, RefusalReason, decode, encode
-from actorkit.testing.simulation import stream
-from actorkit.wire import Codec, FrameKind, Sealer
-from actorkit.wire.frames import HEADER_BYTES, handshake_frame, open_handshake
+from actorkit.testing.simulation.randomness import stream
+from actorkit.wire.codec import Codec
+from actorkit.wire.frames import HEADER_BYTES, FrameKind, Sealer, handshake_frame, open_handshake
 from tests.remoting.nodes import SECRET, VERSION, Note
 
 SETTINGS = RemotingSettings()

@@ -8,8 +8,11 @@ from math import inf
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.remoting import Connected, Disconnected, RemotingSettings, Unreachable
-from actorkit.testing.simulation import Network, SimulatedLoop, stream
+from actorkit.remoting import RemotingSettings
+from actorkit.remoting.events import Connected, Disconnected, Unreachable
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.network import Network
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.transport import SimulatedTransport
 from tests.remoting.nodes import Note, Talker
 from tests.support.waiting import until

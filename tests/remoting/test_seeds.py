@@ -11,8 +11,11 @@ from itertools import pairwise
 import pytest
 
 from actorkit._base.ids import NodeId
-from actorkit.remoting import Connected, Disconnected, PeerEvent, RemotingSettings, Unreachable
-from actorkit.testing.simulation import Network, SimulatedLoop, stream
+from actorkit.remoting import RemotingSettings
+from actorkit.remoting.events import Connected, Disconnected, PeerEvent, Unreachable
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.network import Network
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.transport import TcpSettings
 from tests.remoting.nodes import SECRET, Note, Talker
 from tests.support.tiers import slow_after

@@ -11,7 +11,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from actorkit.remoting import Connected, Disconnected, RemotingSettings
+from actorkit.remoting import RemotingSettings
+from actorkit.remoting.events import Connected, Disconnected
 from tests.remoting.nodes import Note
 from tests.remoting.sockets import SocketNode, started
 from tests.support.waiting import until

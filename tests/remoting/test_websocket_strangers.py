@@ -12,13 +12,14 @@ import aiohttp
 import pytest
 
 from actorkit._base.ids import NodeId
-from actorkit.remoting import Connected, RemotingSettings, Unreachable
+from actorkit.remoting import RemotingSettings
 from actorkit.remoting.aiohttp_transport import PATH
 from actorkit.remoting.association import Association, AssociationState
+from actorkit.remoting.events import Connected, Unreachable
 from actorkit.remoting.handshake import Hello, Local, encode
-from actorkit.testing.simulation import stream
-from actorkit.wire import Codec, FrameKind, Sealer
-from actorkit.wire.frames import handshake_frame
+from actorkit.testing.simulation.randomness import stream
+from actorkit.wire.codec import Codec
+from actorkit.wire.frames import FrameKind, Sealer, handshake_frame
 from tests.remoting.nodes import SECRET, VERSION, Note
 from tests.remoting.sockets import SocketNode, knocking, started
 from tests.support.waiting import until

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from actorkit.errors import ConfigurationError
-from actorkit.remoting import Connected, Disconnected, RemotingSettings, Unreachable, mutual_tls
+from actorkit.remoting import RemotingSettings, mutual_tls
+from actorkit.remoting.events import Connected, Disconnected, Unreachable
 from actorkit.remoting.handshake import Hello, encode
-from actorkit.wire import FrameKind, Sealer
-from actorkit.wire.frames import handshake_frame
+from actorkit.wire.frames import FrameKind, Sealer, handshake_frame
 from tests.processes.ports import free_port
 from tests.remoting.nodes import SECRET, VERSION, Note
 from tests.remoting.sockets import SocketNode, knocking, started

@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import ActorSystem, Cron, Run, Schedule, context, current_context, workflow
 from actorkit.errors import ConfigurationError
-from actorkit.schedules import list_schedules
+from actorkit.schedules.listing import list_schedules
 from tests.schedules.jobs import HOUR, _clean, after_midnight, log, sched_job  # noqa: F401
 from tests.workflow.kit import restarted
 

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 from actorkit import ActorSystem, Cron, Limit, Rule, Run, Schedule, workflow
 from actorkit.cli.main import main
-from actorkit.limits import read_limit
-from actorkit.schedules import read_schedule
+from actorkit.limits.listing import read_limit
+from actorkit.schedules.listing import read_schedule
 from tests.cli.processes import ACTORKIT, PROJECT, started
 from tests.schedules.shared_workflow import sched_shared
 from tests.support.dates import distant_yearly_cron

@@ -9,7 +9,7 @@ import pytest
 
 from actorkit import Cron, Rejected, Run, Schedule, context, workflow, workflow_named
 from actorkit.persistence.records import decode_metadata
-from actorkit.schedules import list_schedules, read_schedule
+from actorkit.schedules.listing import list_schedules, read_schedule
 from tests.schedules.jobs import HOUR, _clean, after_midnight, broken, hourly, log, now, sched_job, sched_note, starts  # noqa: F401
 from tests.workflow.kit import restarted
 

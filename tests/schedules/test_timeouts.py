@@ -8,7 +8,7 @@ import pytest
 from actorkit import Cron, Run, RunCancelled, Schedule, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.operations.metrics import NodeMetrics
-from actorkit.schedules import read_schedule
+from actorkit.schedules.listing import read_schedule
 from tests.schedules.jobs import HOUR, _clean, broken, hourly, log, sched_job, starts  # noqa: F401
 from tests.workflow.kit import reaches, restarted
 

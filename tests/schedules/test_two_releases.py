@@ -9,10 +9,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from actorkit import ActorSystem, Cron, Limit, Rule, RunCancelled, Schedule
-from actorkit.limits import read_limit
 from actorkit.limits.control import LimitControl
+from actorkit.limits.listing import read_limit
 from actorkit.limits.rules import DECLARED
-from actorkit.schedules import list_schedules
+from actorkit.schedules.listing import list_schedules
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.old_programs import opened
 from tests.schedules import released_node

@@ -8,7 +8,8 @@ from actorkit import Event, PersistentActor, State, SystemSettings, applies, com
 from actorkit.cluster import ClusterSettings
 from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing.simulation import CpuSettings, NodeSettings, StoreSettings, World, spend_cpu
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation.store import StoreSettings
 
 COMMAND_S = 0.01
 PEAK = 1 / COMMAND_S

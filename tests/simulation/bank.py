@@ -24,10 +24,14 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.testing.checkers import Reading, Recorder, Seen, Violation, check_converged, read_published
+from actorkit.testing.checkers import Recorder, Violation
+from actorkit.testing.checkers.bounds import Reading
+from actorkit.testing.checkers.read_model import Seen, check_converged, read_published
 from actorkit.testing.clusters import SimulatedClient
 from actorkit.testing.recorded_transact import RecordedTransact
-from actorkit.testing.simulation import NodeSettings, StoreSettings, World, stream
+from actorkit.testing.simulation import NodeSettings, World
+from actorkit.testing.simulation.randomness import stream
+from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.order import KnownLevels

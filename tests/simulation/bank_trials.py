@@ -15,21 +15,15 @@ from typing import Final
 import msgspec
 
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.testing.checkers import (
-    Operation,
-    Outcome,
-    Violation,
-    audit_journal,
-    check_acknowledged,
-    check_limits,
-    check_seen,
-    check_serializable,
-    check_snapshots,
-    read_contents,
-)
+from actorkit.testing.checkers import Operation, Outcome, Violation, check_serializable, read_contents
+from actorkit.testing.checkers.bounds import check_limits
+from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
+from actorkit.testing.checkers.read_model import check_seen
 from actorkit.testing.recorded_transact import NO_EFFECT
-from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, stream, swarm
+from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.disk import without_waiting
+from actorkit.testing.simulation.faults import swarm
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.trial import Case, Finding, Result, Trial
 from actorkit.transactions.hops import HOLD_S
 from tests.simulation.accounts import check_effects, check_shown

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from actorkit.journal import writer
 from actorkit.persistence.handling.deduplication import Deduplicator
 from actorkit.sharding.shard import Shard
-from actorkit.testing.simulation import Fault, FaultPlan, StoreSettings
+from actorkit.testing.simulation import Fault, FaultPlan
 from actorkit.testing.simulation.search import attempt
+from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.trial import Finding, Trial
 from actorkit.transactions import convoy, convoy_participant, promises
 from actorkit.transactions.convoy_participant import ConvoyParticipant, _ConvoyReader

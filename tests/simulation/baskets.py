@@ -23,7 +23,8 @@ from actorkit.sharding.retention.latest_states import StateSweeper
 from actorkit.testing.checkers import Operation, Violation, read_contents
 from actorkit.testing.checkers.commits import Commits
 from actorkit.testing.clusters import SimulatedClient
-from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, World, stream
+from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, World
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions import convoy_participant
 from actorkit.transactions.convoy import ConvoyMember

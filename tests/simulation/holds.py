@@ -21,7 +21,7 @@ from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing import SimulatedClusters
 from actorkit.testing.checkers import read_contents
-from actorkit.testing.simulation import stream
+from actorkit.testing.simulation.randomness import stream
 from examples.capacity_service import changes, domain, entity
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http import routes

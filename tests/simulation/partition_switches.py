@@ -16,8 +16,9 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.notes import INTENT
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
-from actorkit.testing.simulation import Fault, FaultPlan, StoreSettings
+from actorkit.testing.simulation import Fault, FaultPlan
 from actorkit.testing.simulation.search import attempt
+from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.trial import Finding, Trial
 from tests.simulation.bank import BankLoad
 from tests.simulation.partition_trials import BANK, CAPACITY

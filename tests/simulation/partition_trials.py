@@ -11,7 +11,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from actorkit.testing.simulation import CATALOGUE, FaultPlan, stream, swarm
+from actorkit.testing.simulation import CATALOGUE, FaultPlan
+from actorkit.testing.simulation.faults import swarm
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.trial import Trial
 from tests.simulation.bank_trials import BankSimulation
 from tests.simulation.trials import CapacitySimulation

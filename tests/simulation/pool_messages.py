@@ -10,7 +10,8 @@ from unittest.mock import patch
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from actorkit.sharding.region import Region
-from actorkit.testing.simulation import World, stream
+from actorkit.testing.simulation import World
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.world import _pass_on
 from actorkit.workflow.attempt.pools import POOL_TYPE
 from actorkit.workflow.per_node.worker_links import WorkerLinks

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from actorkit import HoldRun, Limit, Rule, Run, StepFailed, Workers, last_progress, progress, publish, step, workflow
-from actorkit.testing.simulation import Process
+from actorkit.testing.simulation.process import Process
 
 POOL, TOTAL, EACH_KEY, ATTEMPTS = "simulated-pool", 5, 3, 3
 CLEANUP_S = 0.3

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from actorkit.testing.simulation import CATALOGUE, FaultPlan, stream, swarm
+from actorkit.testing.simulation import CATALOGUE, FaultPlan
+from actorkit.testing.simulation.faults import swarm
+from actorkit.testing.simulation.randomness import stream
 from tests.simulation.pool_world import PoolWorld
 
 RUNS = "parts parts fan hopeless cancel terminate replace timeout again limit limit hold rewind"

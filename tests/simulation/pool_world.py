@@ -11,7 +11,9 @@ from unittest.mock import patch
 import actorkit.workers.service  # noqa: F401
 from actorkit import Rejected, SystemSettings, Worker
 from actorkit.errors import CallError, JournalError
-from actorkit.testing.simulation import FaultPlan, Node, NodeSettings, StoreSettings, World
+from actorkit.testing.simulation import FaultPlan, NodeSettings, World
+from actorkit.testing.simulation.node import Node
+from actorkit.testing.simulation.store import StoreSettings
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workflow.settings import WorkflowSettings

@@ -17,7 +17,9 @@ from actorkit import Event, PersistentActor, State, SystemSettings, applies, ato
 from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing.simulation import CpuSettings, Node, NodeSettings, World, spend_cpu, stream
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation.node import Node
+from actorkit.testing.simulation.randomness import stream
 
 __all__ = ["Attempt", "Sale", "peak_rate"]
 

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from actorkit.testing.checkers import Outcome, check_linearizable, read_contents, render
+from actorkit.testing.checkers import Outcome, read_contents
 from actorkit.testing.checkers.commits import Commits
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.checkers.report import render
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.disk import without_waiting
 from actorkit.testing.simulation.trial import Result, Trial

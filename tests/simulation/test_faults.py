@@ -12,7 +12,8 @@ import pytest
 from actorkit import SystemSettings
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.testing.checkers import check_linearizable, read_contents
+from actorkit.testing.checkers import read_contents
+from actorkit.testing.checkers.linearizability import check_linearizable
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.injection import INJECTIONS
 from examples.capacity_service.checks.model import PoolModel

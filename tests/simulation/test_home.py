@@ -15,8 +15,9 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.sharding.shard import Shard
 from actorkit.sharding.without_home import WithoutHome
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
-from actorkit.testing.simulation import Fault, stream
+from actorkit.testing.simulation import Fault
 from actorkit.testing.simulation.injection import INJECTIONS
+from actorkit.testing.simulation.randomness import stream
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.partitions.outages import ids_in
 from tests.simulation.accounts import Account, AccountModel, Balance

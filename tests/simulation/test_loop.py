@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import pytest
 
 from actorkit.errors import SimulationEscape, SimulationStuck
-from actorkit.testing.simulation import SimulatedLoop
+from actorkit.testing.simulation.loop import SimulatedLoop
 
 pytestmark = pytest.mark.each_python
 

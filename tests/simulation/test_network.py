@@ -8,7 +8,10 @@ from random import Random
 
 import pytest
 
-from actorkit.testing.simulation import Network, NetworkSettings, Process, SimulatedLoop, stream
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.network import Network, NetworkSettings
+from actorkit.testing.simulation.process import Process
+from actorkit.testing.simulation.randomness import stream
 
 pytestmark = pytest.mark.thorough
 

@@ -11,9 +11,10 @@ import pytest
 from actorkit import atomically
 from actorkit._base.ids import shard_of
 from actorkit.errors import CallError, JournalUnavailable
-from actorkit.testing.simulation import NodeSettings, SimulatedStore, StoreSettings, World, stream
+from actorkit.testing.simulation import NodeSettings, World
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.search import attempt
-from actorkit.testing.simulation.store import connect
+from actorkit.testing.simulation.store import SimulatedStore, StoreSettings, connect
 from tests.simulation import pool_swarm, steering
 from tests.simulation.accounts import Account, AccountModel
 from tests.simulation.partition_switches import PARTITION_SWITCHES, PartitionSwitch

@@ -13,8 +13,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Appended, Due, Gone, Sending, Settlement
 from actorkit.testing.contract.kit import SHARDS, owing, take_shards
 from actorkit.testing.contract.outbox import due
-from actorkit.testing.simulation import SimulatedStore, stream
-from actorkit.testing.simulation.store import connect
+from actorkit.testing.simulation.randomness import stream
+from actorkit.testing.simulation.store import SimulatedStore, connect
 from tests.simulation.notes import notes_in
 from tests.support.loops import VirtualLoop
 

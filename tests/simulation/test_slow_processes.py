@@ -9,14 +9,9 @@ from math import inf, nan
 import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command
-from actorkit.testing.simulation import (
-    CpuSettings,
-    NodeSettings,
-    Process,
-    SimulatedLoop,
-    World,
-    spend_cpu,
-)
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.process import Process
 
 pytestmark = pytest.mark.thorough
 

@@ -13,8 +13,9 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
 from actorkit.testing.contract.kit import owing, some_append, take_shards
 from actorkit.testing.contract.promises import joined
-from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
-from actorkit.testing.simulation.store import StoreConnection
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.randomness import stream
+from actorkit.testing.simulation.store import SimulatedStore, StoreConnection, StoreSettings
 
 pytestmark = pytest.mark.thorough
 

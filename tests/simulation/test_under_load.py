@@ -9,8 +9,10 @@ from typing import Final
 import pytest
 
 from actorkit.errors import Overloaded
-from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, Node, stream
+from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.injection import Injector
+from actorkit.testing.simulation.node import Node
+from actorkit.testing.simulation.randomness import stream
 from tests.simulation.sale import Sale, peak_rate
 from tests.support.tiers import slow_after
 

@@ -16,8 +16,10 @@ import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command, query
 from actorkit.errors import CallError, SimulationEscape
-from actorkit.testing.checkers import check_linearizable
-from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, NodeSettings, StoreSettings, World, swarm
+from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, NodeSettings, World
+from actorkit.testing.simulation.faults import swarm
+from actorkit.testing.simulation.store import StoreSettings
 from examples.capacity_service.checks.model import PoolModel
 from tests.simulation.capacity import Capacity, CapacitySettings
 

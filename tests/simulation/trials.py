@@ -23,7 +23,10 @@ from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.testing.checkers import Contents, Reading, Seen, Violation, check_converged, read_contents, read_published
+from actorkit.testing.checkers import Violation, read_contents
+from actorkit.testing.checkers.bounds import Reading
+from actorkit.testing.checkers.contents import Contents
+from actorkit.testing.checkers.read_model import Seen, check_converged, read_published
 from actorkit.testing.simulation.faults import FaultPlan, swarm
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import StoreSettings

@@ -23,13 +23,13 @@ from actorkit._node.admin.runs import count_runs
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive import Cleanup
 from actorkit.journal.parts import parts_of
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
 from actorkit.projection.running.health import WAITS
 from actorkit.readmodel import at_least
-from actorkit.schedules import list_schedules
-from actorkit.workers import read_pool
+from actorkit.schedules.listing import list_schedules
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.pause_list import paused_workflows
 from actorkit.workflow.storage.stored_state import stored_state

@@ -33,7 +33,7 @@ from actorkit.readmodel import Hold
 from actorkit.readmodel.recovery import checkpoint_rows, checkpoint_writer
 from actorkit.sharding.retention import latest_states
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.workers import PoolStatus
+from actorkit.workers.listing import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity

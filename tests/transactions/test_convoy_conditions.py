@@ -10,7 +10,8 @@ from actorkit import HandlerFailed, OutcomeUnknown, Run, Transaction, atomically
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.extension.fencing import FenceChecks
 from actorkit.testing import ActorSystems
-from actorkit.testing.checkers import audit_journal, read_contents
+from actorkit.testing.checkers import read_contents
+from actorkit.testing.checkers.journal_audit import audit_journal
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions import convoy

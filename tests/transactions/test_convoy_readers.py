@@ -18,7 +18,8 @@ from actorkit.journal.records import ANY, Append, Appended, Promise
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_rejection
 from actorkit.projection import Projections, ProjectionSettings
-from actorkit.testing.checkers import Operation, Outcome, audit_journal, check_acknowledged, read_contents
+from actorkit.testing.checkers import Operation, Outcome, read_contents
+from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions.history import promised_records, read_transaction
 from actorkit.transactions.losses import losses

@@ -35,7 +35,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovering.undo_policy import UndoPolicy
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing.checkers import audit_journal, read_contents
+from actorkit.testing.checkers import read_contents
+from actorkit.testing.checkers.journal_audit import audit_journal
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE

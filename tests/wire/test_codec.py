@@ -14,7 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit.errors import DeclarationError, FrameError, MessageTooLarge, UndecodableMessage, UnknownMessage, WireError
-from actorkit.wire import Codec, WireSettings, batch_body
+from actorkit.wire.codec import Codec
+from actorkit.wire.frames import WireSettings, batch_body
 
 pytestmark = pytest.mark.thorough
 

@@ -7,8 +7,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.errors import FrameError
-from actorkit.wire import FrameKind, Opener, Sealer, WireSettings, frame_max_bytes
-from actorkit.wire.frames import HANDSHAKE_BODY_MAX_BYTES, HEADER_BYTES, handshake_frame, open_handshake
+from actorkit.wire.frames import (
+    HANDSHAKE_BODY_MAX_BYTES,
+    HEADER_BYTES,
+    FrameKind,
+    Opener,
+    Sealer,
+    WireSettings,
+    frame_max_bytes,
+    handshake_frame,
+    open_handshake,
+)
 
 SETTINGS = WireSettings()
 KEY = bytes(range(32))

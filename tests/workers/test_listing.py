@@ -8,9 +8,9 @@ from actorkit import Worker, Workers, progress, step
 from actorkit._node.admin.run_timeline import read_run
 from actorkit._util import slices
 from actorkit.testing.systems import ALONE
-from actorkit.workers import PoolKey, list_pools, read_pool
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
+from actorkit.workers.listing import PoolKey, list_pools, read_pool
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.stored_state import stored_state
 

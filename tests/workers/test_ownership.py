@@ -10,10 +10,10 @@ import pytest
 from actorkit import HoldRun, Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
 from actorkit._base.ids import PersistenceId
 from actorkit.limits import entity as limits
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import posted_call
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.model.beginnings import earlier_beginnings
 from actorkit.workflow.model.queueing import with_job_turn
 from actorkit.workflow.per_node import pauses

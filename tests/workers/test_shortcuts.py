@@ -10,7 +10,7 @@ from actorkit._base.ids import PersistenceId
 from actorkit.errors import RunCancelled, RunTerminated
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.runner import coordinator

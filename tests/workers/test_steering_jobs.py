@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from actorkit import Worker
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.runner import coordinator
 from tests.workers.locking import delayed, locked, push, serial
 from tests.workflow.kit import effects, no_effects, settings  # noqa: F401

@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import Rule, Run, RunCancelled, StepFailed, Worker, Workers, last_progress, progress, step, workflow
 from actorkit.testing import faked
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 
 pytestmark = pytest.mark.thorough
 

@@ -19,7 +19,7 @@ from actorkit._node.admin.values import decoded
 from actorkit.errors import CallError, EventError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import CallTarget
-from actorkit.workers import PoolStatus, PoolStep, read_pool
+from actorkit.workers.listing import PoolStatus, PoolStep, read_pool
 from actorkit.workflow.attempt.pools import slot_wanted
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.state import Phase

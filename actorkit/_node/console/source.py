@@ -19,12 +19,12 @@ from actorkit.cluster.member import Member
 from actorkit.errors import EventError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.browsing import browser_of
-from actorkit.limits import list_limits
+from actorkit.limits.listing import list_limits
 from actorkit.operations.members import members_of
 from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.declaration import EntityType
-from actorkit.schedules import list_schedules
-from actorkit.workers import list_pools
+from actorkit.schedules.listing import list_schedules
+from actorkit.workers.listing import list_pools
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.runner.host import RunHost
 from actorkit.workflow.storage.failing import blocking_runs, failing_runs

@@ -18,8 +18,8 @@ from typing import Final
 
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.parts import GapTables, parts_of
-from actorkit.journal.protocols import Row, Store
-from actorkit.journal.records import GapPage, GapRow
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import GapPage, GapRow, Row
 from actorkit.journal.removal import Gap
 
 WINDOW: Final = 8_192

@@ -18,7 +18,8 @@ from typing import Final
 
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Recorded, Row, Store
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.records import Row
 from actorkit.journal.removal import gaps_in, last_records
 from actorkit.journal.tools.copy_tables import Read, differences, differs, maintenance_of, pages, rows_of
 

@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from actorkit._base.ids import shard_of
 from actorkit.journal.notes import lies_at_home
 from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.protocols import Row, Store
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import Row
 from actorkit.journal.tools.copy_tables import pages, rows_of
 
 

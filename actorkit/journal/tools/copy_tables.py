@@ -12,7 +12,8 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt
 from actorkit.journal.parts import Maintenance, RowDeletion, parts_of
-from actorkit.journal.protocols import Row, Store
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import Row
 
 Read: TypeAlias = Callable[[Row, int], Awaitable[Sequence[Row]]]
 """A function that reads rows. It takes the key after which to start, and the maximum number of rows."""

@@ -19,10 +19,11 @@ from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailab
 from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.partitioned.groups import in_partition, partition_count, router_of
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Feature, Row, ShardStatus, Store
+from actorkit.journal.protocols import Feature, ShardStatus, Store
 from actorkit.journal.reading.identity import identity_of
 from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.journal.reading.run_search import attribute_index
+from actorkit.journal.records import Row
 from actorkit.journal.tools.copy_logs import LogCopy
 from actorkit.journal.tools.copy_outbox import AdaptedOutbox, last_id_in_use
 from actorkit.journal.tools.copy_tables import Read, compare_table, maintenance_of, pages, rows_of, update_table

@@ -30,8 +30,9 @@ from actorkit.journal.engine.checksums import (
 )
 from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Recorded, Row, ShardStatus, Store
+from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.reading.run_search import attribute_index
+from actorkit.journal.records import Row
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
 _T = TypeVar("_T")

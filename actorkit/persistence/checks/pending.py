@@ -10,8 +10,8 @@ from typing import Final
 from actorkit._base.serialization.encoding import UNDECODABLE
 from actorkit.errors import PendingCallMismatch
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Row, Store
-from actorkit.journal.records import POSTED
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import POSTED, Row
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import ACTOR_COMMAND, BUILT_IN_COMMANDS
 from actorkit.persistence.records import StoredCall, StoredReminder, call_checksum, decode_stored_reminder

@@ -216,6 +216,7 @@ class LivePage(Generic[V]):
     """
 
     def __init__(self, feeds: Feeds, feed: _Feed[V], require: Callable[[], None]) -> None:
+        """Internal."""
         self._feeds = feeds
         self._feed: _Feed[V] | None = feed
         self._require = require

@@ -20,41 +20,20 @@ instead of raising them. The letters name the invariants in ``docs/reference/tes
 ``python -m actorkit.testing.checkers history.jsonl --model package.module:Model`` checks a recorded history.
 """
 
-from actorkit.testing.checkers.bounds import Reading, check_limits
-from actorkit.testing.checkers.contents import Contents, read_contents
-from actorkit.testing.checkers.history import History, HistoryError, Operation, Outcome, Recorder, Violation
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
-from actorkit.testing.checkers.linearizability import EntityVerdict, Verdict, check_entity, check_linearizable
+from actorkit.testing.checkers.contents import read_contents
+from actorkit.testing.checkers.history import History, Operation, Outcome, Recorder, Violation
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.persistent_map import PersistentMap
-from actorkit.testing.checkers.read_model import Seen, check_converged, check_seen, read_published
-from actorkit.testing.checkers.report import render
 from actorkit.testing.checkers.serializability import check_serializable
 
 __all__ = [
-    "Contents",
-    "EntityVerdict",
     "History",
-    "HistoryError",
     "Model",
     "Operation",
     "Outcome",
     "PersistentMap",
-    "Reading",
     "Recorder",
-    "Seen",
-    "Verdict",
     "Violation",
-    "audit_journal",
-    "check_acknowledged",
-    "check_converged",
-    "check_entity",
-    "check_limits",
-    "check_linearizable",
-    "check_seen",
     "check_serializable",
-    "check_snapshots",
     "read_contents",
-    "read_published",
-    "render",
 ]

@@ -5,18 +5,7 @@ Start with ``journal``.
 
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
 from actorkit.testing.contract.journal import JournalSpec
-from actorkit.testing.contract.kit import MakeStore, StoreSpec, outcome_of, owing, some_append, take_shards
+from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 
-__all__ = [
-    "CrashStore",
-    "JournalCrashSpec",
-    "JournalSpec",
-    "MakeStore",
-    "RemovalSpec",
-    "StoreSpec",
-    "outcome_of",
-    "owing",
-    "some_append",
-    "take_shards",
-]
+__all__ = ["CrashStore", "JournalCrashSpec", "JournalSpec", "MakeStore", "RemovalSpec"]

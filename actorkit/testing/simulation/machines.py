@@ -26,18 +26,19 @@ class Machines:
     ) -> None:
         self.seed = seed
         self.heal_at_s = 0.0
-        """The time when the plan that is being followed, which begins when the nodes are up, is over."""
+        """The time when the plan that is being followed, which begins when the nodes are up, is over. Internal."""
         self.loop = SimulatedLoop(time_max_s=time_max_s)
         self.trace = WorldTrace(lambda: self.loop.now_s, kept=lines_kept)
         self.loop.on_crumbs = self.trace.crumbs
         note = self.trace.note
         self.did: Counter[str] = Counter()
-        """The real effects of each kind of fault: messages lost, processes ended, writes failed, clocks set."""
+        """The real effects of each kind of fault: messages lost, processes ended, writes failed, clocks set. Internal.
+        """
         self.network = Network(self.loop, stream(seed, "network"), settings=network, note=note, did=self.did)
         self.store = SimulatedStore(self.loop, stream(seed, "store"), settings=store, note=note, did=self.did)
-        """The journal's server. With several partitions, it is the server of partition 0."""
+        """The journal's server. With several partitions, it is the server of partition 0. Internal."""
         self.stores = [self.store]
-        """The server of each partition."""
+        """The server of each partition. Internal."""
         self.nodes: list[Node] = []
         self.split_store(store.partitions)
 
@@ -47,7 +48,7 @@ class Machines:
         return self.store.disk.joined_with([each.disk for each in self.stores[1:]])
 
     def split_store(self, partitions: int) -> None:
-        """Adds servers until the journal has this many ``partitions``. Call it before ``add_nodes``."""
+        """Adds servers until the journal has this many ``partitions``. Call it before ``add_nodes``. Internal."""
         if partitions < 1:
             raise ValueError(f"partitions is {partitions}, but a journal needs at least 1.")
         for number in range(len(self.stores), partitions):
@@ -63,7 +64,7 @@ class Machines:
         self.loop.call_in(self.loop.world, 0.05 + random.random(), store.start)
 
     def add_nodes(self, count: int, settings: NodeSettings) -> None:
-        """Adds nodes, named from ``node-1`` on, without starting them."""
+        """Adds nodes, named from ``node-1`` on, without starting them. Internal."""
         if count and len(self.stores) > max(settings.shards, 1):
             raise ValueError(f"{len(self.stores)} partitions need a shard each, but shards is {settings.shards}.")
         for _ in range(count):

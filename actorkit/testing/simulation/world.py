@@ -91,7 +91,7 @@ class World(Machines):
         self.repeat = repeat
         self.add_nodes(nodes, node)
         self.complaints: list[str] = []
-        """The logged errors that no fault explains, including allowed ones."""
+        """The logged errors that no fault explains, including allowed ones. Internal."""
         self._allowed = [_BLOCKED_BY_PARTITION, re.compile(INJECTED_REFUSAL)]
         self._deadline_s = node.system.persistence.deadline_default_s
 
@@ -166,7 +166,7 @@ class World(Machines):
         return Client(self.loop, self.network, process, names, first=first, deadline_s=self._deadline_s)
 
     async def spawn(self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> T:
-        """Runs `coroutine` in `process` as a task with this `name`, and returns its result."""
+        """Runs `coroutine` in `process` as a task with this `name`, and returns its result. Internal."""
         future: Awaitable[T] = self.loop.create_future()
         task = self.loop.start_in(process, coroutine, name=name)
         task.add_done_callback(lambda task: self.loop.call_in(self.loop.world, 0.0, _pass_on, task, future))

@@ -29,6 +29,7 @@ class Dependency(Generic[T]):
     """A function marked with ``@dependency``."""
 
     def __init__(self, provider: Callable[..., Any]) -> None:
+        """Internal."""
         self.provider = provider
         self.name: str = getattr(provider, "__qualname__", repr(provider))
         self.__doc__ = provider.__doc__

@@ -76,6 +76,7 @@ class Received(Generic[Q_co]):
     _value: Q_co
 
     def __init__(self, execution: FunctionExecution, cls: type[Q_co]) -> None:
+        """Internal."""
         self._execution = execution
         self._type = request_type(cls)
         self._id = ""

@@ -29,10 +29,10 @@ class Follower(ABC):
         """Wait until the run has answered a request, and return the encoded reply and rejection."""
 
     def keep(self, workflow: Any) -> None:  # noqa: B027 - a client needs no workflow's code
-        """Keep a workflow that was given to ``get``, because a factory's result may have no other reference."""
+        """Keep a workflow from `get`, because a factory's result may have no other reference. Internal."""
 
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
-        """Start the run if ``start`` is given, and return its result or raise its rejection."""
+        """Start the run if ``start`` is given, and return its result or raise its rejection. Internal."""
         has_ended = start is None or await start
         result, rejection = await self.follow(pid, has_ended=has_ended)
         if rejection:

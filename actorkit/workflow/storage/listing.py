@@ -121,6 +121,7 @@ class RunListing:
     """
 
     def __init__(self, store: Store, wanted: RunFilter) -> None:
+        """Internal."""
         self._store = store
         self._wanted = wanted
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import actorkit
 from actorkit import ActorSystem, Workers, step
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from bench.compare.programs.harness import serve
 from bench.compare.programs.job_queue import JobControl, JobQueue, report_start
 

@@ -9,7 +9,7 @@ import pytest
 
 from actorkit import ActorSystem, Client, Limit, Rule, Run, step, workflow
 from actorkit._node.console.rendering import url
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from tests.cli.kit import command
 from tests.node.console.bank import HOSTILE
 from tests.node.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots

@@ -11,7 +11,7 @@ from actorkit import ActorSystem, Worker, Workers, progress, step
 from actorkit._node.admin.run_timeline import read_run
 from actorkit._node.console import source
 from actorkit._node.console.rendering import url
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.runner import open_step
 from tests.cli.kit import command
 from tests.node.console.bank import HOSTILE

@@ -17,7 +17,8 @@ from actorkit._node.admin.projections import Lag, ProjectionRow
 from actorkit._node.console.lag import Watched
 from actorkit._node.console.rendering import url
 from actorkit.persistence.history import plain
-from actorkit.schedules import Schedule, read_schedule
+from actorkit.schedules import Schedule
+from actorkit.schedules.listing import read_schedule
 from tests.node.console.bank import ConAccount, con_buggy, con_pack, con_report
 from tests.node.console.desk import DeskVerdict, desk_order, open_desk
 from tests.node.console.kit import reaches

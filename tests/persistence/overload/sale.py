@@ -21,7 +21,8 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.router import Router
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu, stream
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 from actorkit.testing.simulation.trace import WorldTrace
 from tests.support.entity_classes import module_of

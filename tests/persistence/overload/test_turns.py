@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from actorkit import Event, PersistentActor, Run, ShardedActor, State, applies, command, published, query, workflow
-from actorkit.testing.simulation import CpuSettings, NodeSettings, StoreSettings, World, spend_cpu
+from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
+from actorkit.testing.simulation.store import StoreSettings
 
 COST_S = 0.02
 COUNT = 200

@@ -6,7 +6,8 @@ from actorkit import Event, PersistentActor, Rejected, State, applies, command, 
 from actorkit.clock import SystemClock
 from actorkit.journal.tools.survey import survey
 from actorkit.projection import Table, key, on
-from actorkit.testing.checkers import audit_journal, read_contents
+from actorkit.testing.checkers import read_contents
+from actorkit.testing.checkers.journal_audit import audit_journal
 from tests.support.waiting import until
 
 

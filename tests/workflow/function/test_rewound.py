@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from actorkit import Limit, Rejected, Rule, Run, step, workflow
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
 pytestmark = pytest.mark.thorough

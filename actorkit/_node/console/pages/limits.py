@@ -11,9 +11,9 @@ from actorkit._node.console.page import Page, PageError, Route, redirect
 from actorkit._node.console.rendering import url
 from actorkit._node.console.source import CHECKED_MAX
 from actorkit.errors import ConfigurationError
-from actorkit.limits import LimitStatus, read_limit
 from actorkit.limits.control import LimitControl
 from actorkit.limits.entity import LimitEntity
+from actorkit.limits.listing import LimitStatus, read_limit
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 
 _ROWS: Final = 50

@@ -22,12 +22,12 @@ from actorkit.cluster.tasks import TaskReport
 from actorkit.errors import EventError, JournalError
 from actorkit.journal.reading.run_search import attribute_index
 from actorkit.journal.records import RunEntry
-from actorkit.limits import LimitStatus
+from actorkit.limits.listing import LimitStatus
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.operations.partitions import PartitionHealth
 from actorkit.schedules import ScheduleStatus
-from actorkit.workers import PoolStatus
+from actorkit.workers.listing import PoolStatus
 from actorkit.workflow.model.failures import SLOW_CLEANUP_ADVICE
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.failing import FAILING_MAX, RETRYING_PHASES

@@ -23,7 +23,7 @@ from actorkit._node.console.rendering import url
 from actorkit.errors import ConfigurationError, EventError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.transactions.history import read_transaction
-from actorkit.workers import PoolStep
+from actorkit.workers.listing import PoolStep
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.failures import HoldCause, cause_of_hold
 from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState

@@ -10,7 +10,8 @@ from aiohttp import web
 from actorkit._node.console.page import Page, PageError, Route, redirect
 from actorkit._node.console.rendering import url
 from actorkit._node.console.source import first_of
-from actorkit.schedules import Schedule, list_schedules, read_schedule
+from actorkit.schedules import Schedule
+from actorkit.schedules.listing import list_schedules, read_schedule
 
 _ROWS: Final = 50
 

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from actorkit._node.console.page import Page, PageError, Route
 from actorkit._node.console.source import CHECKED_MAX, POOL_ROWS
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 
 
 async def pools(page: Page) -> web.Response:

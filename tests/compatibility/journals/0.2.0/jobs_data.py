@@ -14,7 +14,7 @@ from jobs import PROFILE, Member, Vote
 
 import actorkit
 from actorkit import ActorSystem, Cron, Rejected, Schedule, Vault
-from actorkit.limits import read_limit
+from actorkit.limits.listing import read_limit
 from actorkit.projection import Projections
 
 AGENTS = ("asking", "thinking", "in a tool")

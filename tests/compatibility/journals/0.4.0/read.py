@@ -23,7 +23,7 @@ from app import Basket, Latest, Lines, Rename, TooLittle, Wallet, World
 
 from actorkit import IdempotencyKeyReused, RunCancelled, Schedule, SystemSettings, Worker, logs
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 
 SETTINGS = SystemSettings(persistence=PersistenceSettings(deadline_default_s=kit.PATIENCE_S))
 

@@ -21,7 +21,7 @@ import actorkit
 from actorkit import Cron, OutcomeUnknown, Schedule, SystemSettings, Unavailable, Worker, logs, writes
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Refused
-from actorkit.workers import read_pool
+from actorkit.workers.listing import read_pool
 from actorkit.workflow.settings import WorkflowSettings
 
 SETTINGS = SystemSettings(workflows=WorkflowSettings(stop_timeout_s=0))
