@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import NamedTuple
 
 import aiohttp
@@ -20,7 +20,6 @@ from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import (
     as_json,
     journal_option,
-    print_shards,
     print_table,
     table_of,
     tables_console,
@@ -71,8 +70,16 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
         found = await shards_of(store)
         if as_json:
             click.echo(printable_json(found))
+            return
+        if every:
+            table = table_of("shard", "owner", "epoch", "head")
+            for shard in found.shards:
+                table.add_row(str(shard.shard), shard.owner, str(shard.epoch), str(shard.head))
         else:
-            print_shards(found, every=every)
+            table = table_of("owner", "shards")
+            for owner, count in sorted(Counter(shard.owner for shard in found.shards).items()):
+                table.add_row(owner or "(no owner)", str(count))
+        print_table(table)
 
     with_listing(journal, show)
 
@@ -181,16 +188,16 @@ _Look = dict[str, _Metrics]
 
 async def _look(store: Store, session: aiohttp.ClientSession) -> _Look:
     found = members_of(await living_members(store)).members
-    metrics = await asyncio.gather(*(_metrics(store, session, member) for member in found))
+    metrics = await asyncio.gather(*(_metrics(session, member) for member in found))
     return {each.member.incarnation: each for each in metrics}
 
 
-async def _metrics(store: Store, session: aiohttp.ClientSession, member: MemberView) -> _Metrics:
+async def _metrics(session: aiohttp.ClientSession, member: MemberView) -> _Metrics:
     if not member.operations:
         return _Metrics(member, {}, f"No operations port. {_START_IT}")
     read: defaultdict[str, float] = defaultdict(float)
     try:
-        text = (await ask_node(store, session, member, "GET", "/metrics")).decode(errors="replace")
+        text = (await ask_node(session, member, "GET", "/metrics")).decode(errors="replace")
         # An odd metric of the program must not hide those of the node.
         ours = "\n".join(line for line in text.split("\n") if line.startswith(("actorkit_", "process_")))
         for family in text_string_to_metric_families(ours):

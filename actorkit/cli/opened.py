@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import getpass
 import socket
-from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import click
 from rich.console import Console, RenderableType
@@ -21,15 +20,11 @@ from actorkit._util.redaction import redact
 from actorkit._util.stray_text import variable
 from actorkit._util.terminal import printable
 from actorkit.cli.config import config_option, current_config, tls_of
-from actorkit.cli.config_options import TidyOption
+from actorkit.cli.config_options import env_option
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
 from actorkit.persistence.call_context import context
-
-if TYPE_CHECKING:
-    from actorkit.operations.members import Shards
-
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -37,14 +32,8 @@ _OPERATOR_MAX_CHARS = 100
 _ESTIMATED_BY_S = 600.0
 """The period over which the speed is averaged to estimate the remaining time. A few seconds would be erratic."""
 
-_journal_option = click.option(
-    "--journal",
-    cls=TidyOption,
-    metavar="URL",
-    envvar="ACTORKIT_JOURNAL",
-    show_envvar=True,
-    required=True,
-    help="The journal's URL, such as sqlite:///capacity.db.",
+_journal_option = env_option(
+    "--journal", metavar="URL", required=True, help="The journal's URL, such as sqlite:///capacity.db."
 )
 as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 
@@ -73,19 +62,6 @@ def tables_console() -> Console:
 
 def print_table(table: Table) -> None:
     tables_console().print(table)
-
-
-def print_shards(found: Shards, *, every: bool) -> None:
-    """Print each shard if ``every`` is set, and otherwise the number of shards of each owner."""
-    if every:
-        table = table_of("shard", "owner", "epoch", "head")
-        for shard in found.shards:
-            table.add_row(str(shard.shard), shard.owner, str(shard.epoch), str(shard.head))
-    else:
-        table = table_of("owner", "shards")
-        for owner, count in sorted(Counter(shard.owner for shard in found.shards).items()):
-            table.add_row(owner or "(no owner)", str(count))
-    print_table(table)
 
 
 def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:

@@ -13,7 +13,7 @@ import click
 
 from actorkit._base.postgres.dsn import postgres_body
 from actorkit.cli.config import config_option, load
-from actorkit.cli.config_options import TidyOption
+from actorkit.cli.config_options import env_option
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
@@ -95,14 +95,7 @@ def only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
     """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
 
     @click.argument("url", metavar="[JOURNAL]", required=False)
-    @click.option(
-        "--journal",
-        cls=TidyOption,
-        metavar="URL",
-        envvar="ACTORKIT_JOURNAL",
-        show_envvar=True,
-        help="The journal's URL, instead of the JOURNAL argument.",
-    )
+    @env_option("--journal", metavar="URL", help="The journal's URL, instead of the JOURNAL argument.")
     @config_option
     @wraps(command)
     def with_url(url: str | None, journal: str | None, **options: object) -> None:

@@ -15,7 +15,7 @@ from actorkit import logs
 from actorkit._util.extras import missing_package
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.config import config_option, current_config
-from actorkit.cli.config_options import TidyOption
+from actorkit.cli.config_options import env_option
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError, JournalError
@@ -24,12 +24,9 @@ from actorkit.remoting.security import host_and_port
 
 _VERIFY_AGAIN_S: Final = 60.0
 
-_database_option = click.option(
+_database_option = env_option(
     "--database",
-    cls=TidyOption,
     metavar="URL",
-    envvar="ACTORKIT_DATABASE",
-    show_envvar=True,
     required=True,
     help="The URL of the database that holds the projection tables, such as sqlite:///reports.db.",
 )
@@ -45,14 +42,12 @@ def _database(command: Callable[..., None]) -> Callable[..., None]:
     return _database_option(config_option(command))
 
 
-def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
-    """Runs ``work`` with the engine, and the module of what is kept beside the tables."""
+def _with_database(url: str, work: Callable[[Any], Awaitable[None]], *, creates: bool = False) -> None:
+    """Runs ``work`` with the engine. Unless it ``creates`` projections, the database must have some."""
     try:
         from sqlalchemy.exc import SQLAlchemyError
 
-        from actorkit.projection.database import kept
         from actorkit.projection.database.engine import engine_of
-        from actorkit.projection.database.migrations import migrate
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_package("A projection", error.name, extra="tables")) from error
 
@@ -60,10 +55,8 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         engine = current_config().engine(url, engine_of)
         try:
             if not creates:
-                if not await kept.has_projections(engine):
-                    raise click.ClickException(f"The database {engine.url!r} has no projections. Check --database.")
-                await migrate(engine)
-            await work(engine, kept)
+                await _open_existing(engine)
+            await work(engine)
         finally:
             await engine.dispose()
 
@@ -74,17 +67,26 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         raise click.ClickException(printable(str(error).partition("\n")[0])) from error
 
 
+async def _open_existing(engine: Any) -> None:
+    from actorkit.projection.database.kept import has_projections
+    from actorkit.projection.database.migrations import migrate
+
+    if not await has_projections(engine):
+        raise click.ClickException(f"The database {engine.url!r} has no projections. Check --database.")
+    await migrate(engine)
+
+
 def _with_both(
-    database: str, journal: str, work: Callable[[Any, Any, Store], Awaitable[None]], *, creates: bool = False
+    database: str, journal: str, work: Callable[[Any, Store], Awaitable[None]], *, creates: bool = False
 ) -> None:
     """Runs ``work`` as ``_with_database`` does, and with a journal that exists."""
 
-    async def opened(engine: Any, kept: Any) -> None:
+    async def opened(engine: Any) -> None:
         store = store_of(journal)
         try:
             await store.find()
             await store.open(None)
-            await work(engine, kept, store)
+            await work(engine, store)
         finally:
             await store.close()
 
@@ -119,7 +121,7 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
     may run the same projections at the same time: each event is applied to a table only once.
     """
 
-    async def work(engine: Any, kept: Any) -> None:
+    async def work(engine: Any) -> None:
         from actorkit.projection import Projections, ProjectionSettings
 
         stopped = asyncio.Event()
@@ -153,10 +155,10 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
     cannot become the one that readers see.
     """
 
-    async def show(engine: Any, kept: Any, store: Store) -> None:
+    async def show(engine: Any, store: Store) -> None:
         from actorkit.projection.tools.watching import wait_for
 
-        found = await _version_of(engine, kept, name, version)
+        found = (await _state_of(engine, name, version)).version
         with progress_shown() as progress:
             await wait_for(store, engine, name, found, progress)
         click.echo(f"{name} {found} has caught up.")
@@ -170,7 +172,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
 def list_projections(database: str, as_json: bool) -> None:
     """List projections with their state and dead letters."""
 
-    async def show(engine: Any, kept: Any) -> None:
+    async def show(engine: Any) -> None:
         from actorkit._node.admin import projections
 
         rows = await projections.list_projections(engine)
@@ -189,39 +191,33 @@ def list_projections(database: str, as_json: bool) -> None:
     _with_database(database, show)
 
 
-async def _version_of(engine: Any, kept: Any, name: str, version: int | None) -> int:
-    """The version that is meant: the newest unless one is given. Ends with one line where it is not there."""
+async def _state_of(engine: Any, name: str, version: int | None) -> Any:
+    """Returns the state row of the version that is meant: the newest, unless one is given."""
     import sqlalchemy as sa
+
+    from actorkit.projection.database import kept
 
     async with engine.connect() as db:
         rows = (await db.execute(sa.select(kept.STATE).where(kept.STATE.c.name == name))).all()
-    found: list[int] = [row.version for row in rows]
+    found = {row.version: row for row in rows}
     if not found or version not in (None, *found):
         what = f"version {version} of" if found else "projection"
         raise click.ClickException(
             f"There is no {what} {name}. Run `actorkit projection list` to list the projections."
         )
     deployed: list[int] = [row.version for row in rows if kept.ROLLED_BACK not in row.events]
-    return version or max(deployed or found)
+    return found[version or max(deployed or found)]
 
 
 def _set_paused(database: str, name: str, version: int | None, *, paused: bool) -> None:
-    async def work(engine: Any, kept: Any) -> None:
+    async def work(engine: Any) -> None:
         from actorkit._node.admin.projections import set_paused
 
-        found = await _version_of(engine, kept, name, version)
+        found = (await _state_of(engine, name, version)).version
         await set_paused(engine, name, found, paused=paused)
         click.echo(f"{name} {found} will {'pause' if paused else 'resume'} within a second.")
 
     _with_database(database, work)
-
-
-async def _state_of(engine: Any, kept: Any, name: str, version: int | None) -> Any:
-    import sqlalchemy as sa
-
-    table, found = kept.STATE, await _version_of(engine, kept, name, version)
-    async with engine.connect() as db:
-        return (await db.execute(sa.select(table).where(table.c.name == name, table.c.version == found))).one()
 
 
 @projection.command()
@@ -264,14 +260,7 @@ def _time_of(context: click.Context, parameter: click.Parameter, text: str | Non
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation before events are delivered again.")
 @_database
-@click.option(
-    "--journal",
-    cls=TidyOption,
-    metavar="URL",
-    envvar="ACTORKIT_JOURNAL",
-    show_envvar=True,
-    help="The journal's URL, for --since.",
-)
+@env_option("--journal", metavar="URL", help="The journal's URL, for --since.")
 def rebuild(
     name: str, version: int | None, since: datetime | None, yes: bool, database: str, journal: str | None
 ) -> None:
@@ -284,10 +273,10 @@ def rebuild(
     list of dead letters.
     """
 
-    async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.database import admin
+    async def work(engine: Any) -> None:
+        from actorkit.projection.database import admin, kept
 
-        state = await _state_of(engine, kept, name, version)
+        state = await _state_of(engine, name, version)
         found = state.version
         if not state.tables and not yes:
             click.confirm(f"{name} will deliver every event of the journal again. Continue?", abort=True, err=True)
@@ -295,8 +284,7 @@ def rebuild(
             await db.run_sync(admin.rebuild, name, found)
         click.echo(f"{name} {found} is being rebuilt. Run `actorkit projection wait {name}` to follow the progress.")
 
-    async def go_back(engine: Any, kept: Any, store: Store) -> None:
-        from actorkit.projection.database.migrations import migrate
+    async def go_back(engine: Any, store: Store) -> None:
         from actorkit.projection.running.sink_start import has_lost_position
         from actorkit.projection.tools.sinks import deliver_since
 
@@ -304,10 +292,8 @@ def rebuild(
         found = 1
         is_sink = True
         if not await has_lost_position(store, engine, name):
-            if not await kept.has_projections(engine):
-                raise click.ClickException(f"The database {engine.url!r} has no projections. Check --database.")
-            await migrate(engine)
-            state = await _state_of(engine, kept, name, version)
+            await _open_existing(engine)
+            state = await _state_of(engine, name, version)
             found = state.version
             is_sink = not state.tables
         if is_sink and not yes:
@@ -334,10 +320,10 @@ def accept(name: str, version: int | None, database: str) -> None:
     from there. Otherwise the projection forgets its earlier handlers and the events that they have skipped.
     """
 
-    async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.database import admin
+    async def work(engine: Any) -> None:
+        from actorkit.projection.database import admin, kept
 
-        found = await _version_of(engine, kept, name, version)
+        found = (await _state_of(engine, name, version)).version
         async with kept.exclusive(engine) as db:
             await db.run_sync(admin.accept, name, found)
         click.echo(f"The rows of {name} {found} are accepted.")
@@ -356,13 +342,14 @@ def copy_to(name: str, to: str, database: str) -> None:
     Tables are not copied: they are built again from the journal.
     """
 
-    async def work(engine: Any, kept: Any) -> None:
+    async def work(engine: Any) -> None:
         from actorkit.projection.database.engine import engine_of
         from actorkit.projection.tools.sinks import copy_place
 
-        found, target = await _version_of(engine, kept, name, None), engine_of(to)
+        state = await _state_of(engine, name, None)
+        target = engine_of(to)
         try:
-            await copy_place(engine, target, name, found)
+            await copy_place(engine, target, name, state.version)
         finally:
             await target.dispose()
         click.echo(f"Copied the place of {name}. Start it with the new database.")
@@ -381,10 +368,10 @@ def drop(name: str, version: int, force: bool, database: str) -> None:
     If readers see this version, they see the newest other complete version from then on.
     """
 
-    async def work(engine: Any, kept: Any) -> None:
-        from actorkit.projection.database import admin
+    async def work(engine: Any) -> None:
+        from actorkit.projection.database import admin, kept
 
-        await _version_of(engine, kept, name, version)
+        await _state_of(engine, name, version)
         async with kept.exclusive(engine) as db:
             sharers = await db.run_sync(admin.drop, name, version, force=force)
         click.echo(f"Dropped {name} {version}.")
@@ -440,7 +427,7 @@ def verify(
     Exits with status 1 if rows differ or dead letters remain. It is safe to run while nodes are running.
     """
 
-    async def compare(engine: Any, kept: Any, store: Store) -> None:
+    async def compare(engine: Any, store: Store) -> None:
         from sqlalchemy.exc import SQLAlchemyError
 
         from actorkit.projection import Table
@@ -524,7 +511,7 @@ def letters() -> None:
 def list_letters(database: str, as_json: bool) -> None:
     """List the dead letters, oldest first."""
 
-    async def show(engine: Any, kept: Any) -> None:
+    async def show(engine: Any) -> None:
         from actorkit._node.admin.projections import dead_letters
 
         found = await dead_letters(engine)
@@ -547,7 +534,7 @@ def list_letters(database: str, as_json: bool) -> None:
 def show(id: int, database: str, as_json: bool) -> None:
     """Show a dead letter's event and traceback."""
 
-    async def work(engine: Any, kept: Any) -> None:
+    async def work(engine: Any) -> None:
         from actorkit._node.admin.projections import dead_letters
 
         letter = next((each for each in await dead_letters(engine, after=id - 1, limit=1) if each.id == id), None)
@@ -569,7 +556,7 @@ def _tell(database: str, ids: tuple[int, ...], every: bool, state: Literal["retr
     if bool(ids) == every:
         raise click.UsageError("Give either dead letter ids or --all. `actorkit dead-letters list` shows the ids.")
 
-    async def work(engine: Any, kept: Any) -> None:
+    async def work(engine: Any) -> None:
         from actorkit._node.admin.projections import resolve_dead_letters
 
         count = await resolve_dead_letters(engine, None if every else ids, state)

@@ -464,7 +464,6 @@ def _act_on(
 
 async def _selection(store: Store, wanted: RunFilter, key: str | None) -> list[PersistenceId]:
     """The matching runs, oldest first. The list is complete before the first action, which may add or change runs."""
-    # Only this order has each run once, while runs change their phases.
     found = _matching(wanted, store)
     return [PersistenceId(run.workflow, run.id) async for run in found if not run_actions.is_forked_with(run, key)][
         ::-1

@@ -58,7 +58,7 @@ async def test_a_running_node_takes_the_new_token_and_ends_old_sign_ins(url):
         assert (await sign_in(old)).status == 403
         assert (await ask(address, "/console/entities", cookie)).status == 303
         async with await operations_session(system.store, 60) as session:
-            assert await ask_node(system.store, session, member, "GET", "/cluster/members")
+            assert await ask_node(session, member, "GET", "/cluster/members")
 
 
 @pytest.mark.thorough

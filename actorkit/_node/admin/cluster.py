@@ -37,7 +37,7 @@ async def drain_node(store: Store, member: MemberView) -> None:
     """Asks a node to hand over its shards and exit. Raises ``ConfigurationError`` if it does not accept."""
     try:
         async with await operations_session(store, _DRAIN_TIMEOUT_S) as session:
-            await ask_node(store, session, member, "POST", "/cluster/drain")
+            await ask_node(session, member, "POST", "/cluster/drain")
     except NotAnswered as error:
         raise ConfigurationError(f"{error} You can also send {member.name} SIGTERM.") from error
 
@@ -173,7 +173,7 @@ class ClusterActivity:
         else:
             try:
                 path = f"/cluster/activity?after={after}"
-                samples = _decode_samples(await ask_node(self._store, session, node.member, "GET", path))
+                samples = _decode_samples(await ask_node(session, node.member, "GET", path))
             except NotAnswered as error:
                 problem = error.summary
             except (msgspec.MsgspecError, UnicodeDecodeError):

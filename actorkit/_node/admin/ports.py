@@ -43,7 +43,7 @@ async def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSe
     return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=timeout_s))
 
 
-async def ask_node(store: Store, session: aiohttp.ClientSession, member: MemberView, method: str, path: str) -> bytes:
+async def ask_node(session: aiohttp.ClientSession, member: MemberView, method: str, path: str) -> bytes:
     """Sends a request that only ``member`` acts on, and returns the body of its answer. Raises ``NotAnswered``."""
     name, address = member.name, member.operations
     if not _ADDRESS.fullmatch(address):

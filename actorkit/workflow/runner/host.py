@@ -145,9 +145,9 @@ class RunHost:
         self._stalled = StalledRuns(self.services, self._coordinators, self._idle)
         self._has_room = asyncio.Event()
         self._is_polling = False
+        """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._unknown: set[str] = set()
         """The workflows that had an active run before the program had declared or used them."""
-        """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
         region.provide(
@@ -273,12 +273,9 @@ class RunHost:
 
     def _registered(self, entity_type: EntityType) -> None:
         """Continue the runs of a workflow that the program has declared after the node's start."""
-        if entity_type.name not in self._unknown:
-            return
-        self._unknown.remove(entity_type.name)
-        for shard in self.region.shards:
-            if shard.epoch:
-                self._look_for_runs(shard)
+        if entity_type.name in self._unknown:
+            self._unknown.remove(entity_type.name)
+            self._look_everywhere()
 
     def evicted(self, shard: Shard) -> None:
         """Discard the executions of a lost shard's runs. The shard's next owner continues them."""

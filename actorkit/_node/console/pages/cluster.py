@@ -32,7 +32,7 @@ async def cluster(page: Page) -> web.Response:
         nodes=[node for node in nodes if node.member.incarnation not in lost],
         losses=list(lost.values()),
         clients=sorted(member.node.name for member in members if member.client),
-        releases={member.node.incarnation: member.release or "0.2.0 or earlier" for member in members},
+        releases={member.node.incarnation: member.release for member in members},
         tasks=await cluster_tasks(page.source.store, members),
         sharded=_sharded_actors(nodes),
         shards=shards[:_SHARDS_DRAWN_MAX],
