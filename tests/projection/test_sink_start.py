@@ -239,3 +239,13 @@ async def test_a_sink_runs_on_a_journal_that_it_may_only_read(postgres, other_ur
     async with ActorSystem(journal, shards=2) as system, Projections(f"{journal}&read_only=true", other_url, [mails]):
         await system.get(Box, "a").put(1)
         await until(lambda: mails.sent == [1])
+
+
+async def test_a_sink_starts_whose_class_holds_an_object_with_dynamic_attributes(system, url):
+    class Options(dict):
+        __getattr__ = dict.__getitem__
+
+    class Configured(Mails):
+        options = Options(sender="shop")
+
+    assert await run(system, url, Configured(), 1) == [1]

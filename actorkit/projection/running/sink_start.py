@@ -177,7 +177,10 @@ def _code_mark(output: Output) -> str:
     parts = sorted(output.events)
     for name, member in inspect.getmembers_static(type(output.telling)):
         is_special = name.startswith("__")
-        function = inspect.unwrap(member)
+        function: Any = member
+        # Other objects may raise anything for an unknown attribute.
+        if callable(member) or isinstance(member, classmethod):
+            function = inspect.unwrap(function)
         if isinstance(member, str | bytes | int | float) and name != "projection_name" and not is_special:
             parts += [name, repr(member)]
         elif inspect.isfunction(function) and top_of(str(function.__module__)) != "actorkit":
