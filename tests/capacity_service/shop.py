@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import Recorder
-from actorkit.testing.checkers.journal_audit import audit_journal, check_snapshots
 from actorkit.testing.checkers.linearizability import check_linearizable
 from actorkit.testing.checkers.report import render
 from examples.capacity_service.checks.invariants import (
@@ -24,6 +23,7 @@ from examples.capacity_service.checks.invariants import (
 )
 from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.entity import Pool
+from tests.checkers.journal_audit import audit_journal, check_snapshots
 
 CAPACITY = 12
 NIGHTS = ("past", "mon", "tue", "wed", "thu")

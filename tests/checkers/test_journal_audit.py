@@ -17,7 +17,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.snapshots import encode_snapshot, event_digest
 from actorkit.testing.checkers import Recorder, Violation, read_contents
 from actorkit.testing.checkers.contents import Contents
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
+from tests.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
 
 CAPABILITIES = MemoryJournal().capabilities
 SHARDS = 4

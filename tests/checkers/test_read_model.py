@@ -9,10 +9,10 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.readmodel.reading.index import Entry
 from actorkit.testing.checkers import Violation
-from actorkit.testing.checkers.bounds import Reading, check_limits
-from actorkit.testing.checkers.read_model import Seen, check_converged, check_seen, read_published
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
+from tests.checkers.bounds import Reading, check_limits
+from tests.checkers.read_model import Seen, check_converged, check_seen, read_published
 
 
 def invariants(violations: list[Violation]) -> list[str]:

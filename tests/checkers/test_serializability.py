@@ -18,10 +18,10 @@ from actorkit.persistence.records import encode_outcome, encode_rejection, with_
 from actorkit.testing.checkers import History, Model, Operation, Outcome, Recorder, check_serializable
 from actorkit.testing.checkers.contents import Contents
 from actorkit.testing.checkers.history import HistoryError
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged
 from actorkit.testing.checkers.linearizability import check_linearizable
 from actorkit.testing.checkers.report import render
 from actorkit.transactions.records import CallRecord, Share, TransactionRecord, encode_record
+from tests.checkers.journal_audit import audit_journal, check_acknowledged
 
 Leg = tuple[str, int | None]
 """An account, and the amount that is added to it. ``None`` is a query."""

@@ -14,7 +14,7 @@ import aiohttp
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import read_contents
-from actorkit.testing.checkers.journal_audit import audit_journal
+from tests.checkers.journal_audit import audit_journal
 from tests.processes.callers import ATTEMPT_MAX_S, nothing_is_owed
 from tests.processes.nodes import NodeProcess, Nodes
 from tests.processes.purses import purse_of

@@ -25,7 +25,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import Outcome, Recorder, read_contents
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
+from tests.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
 from tests.processes.callers import ATTEMPT_MAX_S, nothing_is_owed, now_us
 from tests.processes.links import Links
 from tests.processes.nodes import NodeProcess, Nodes, processes

@@ -31,7 +31,7 @@ from actorkit import (
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.records import DELETED_TYPE
 from actorkit.testing.checkers import Model, Operation, Outcome, Violation
-from actorkit.testing.checkers.read_model import Seen
+from tests.checkers.read_model import Seen
 
 __all__ = ["Account", "AccountModel", "check_effects", "check_shown", "circulate", "level_out"]
 

@@ -25,8 +25,6 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.checkers import Recorder, Violation
-from actorkit.testing.checkers.bounds import Reading
-from actorkit.testing.checkers.read_model import Seen, check_converged, read_published
 from actorkit.testing.clusters import SimulatedClient
 from actorkit.testing.recorded_transact import RecordedTransact
 from actorkit.testing.simulation import NodeSettings, World
@@ -36,6 +34,8 @@ from actorkit.testing.simulation.trial import Trial
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.order import KnownLevels
 from actorkit.workflow.settings import WorkflowSettings
+from tests.checkers.bounds import Reading
+from tests.checkers.read_model import Seen, check_converged, read_published
 from tests.simulation.accounts import Account, AccountModel, circulate, level_out
 from tests.simulation.notes import notes_left
 

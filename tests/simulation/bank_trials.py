@@ -16,9 +16,6 @@ import msgspec
 
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import Operation, Outcome, Violation, check_serializable, read_contents
-from actorkit.testing.checkers.bounds import check_limits
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
-from actorkit.testing.checkers.read_model import check_seen
 from actorkit.testing.recorded_transact import NO_EFFECT
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan
 from actorkit.testing.simulation.disk import without_waiting
@@ -26,6 +23,9 @@ from actorkit.testing.simulation.faults import swarm
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.trial import Case, Finding, Result, Trial
 from actorkit.transactions.hops import HOLD_S
+from tests.checkers.bounds import check_limits
+from tests.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
+from tests.checkers.read_model import check_seen
 from tests.simulation.accounts import check_effects, check_shown
 from tests.simulation.bank import IMPATIENT, Bank, BankLoad
 

@@ -7,16 +7,16 @@ from collections.abc import Iterator, Sequence
 from actorkit.journal.protocols import RefusedCall
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import History, Violation
-from actorkit.testing.checkers.bounds import Reading, check_limits
 from actorkit.testing.checkers.contents import Contents
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
 from actorkit.testing.checkers.linearizability import Verdict, check_linearizable
-from actorkit.testing.checkers.read_model import Seen, check_seen
 from actorkit.testing.checkers.report import render
 from actorkit.testing.simulation.trial import Finding
 from examples.capacity_service.checks.invariants import PoolFacts, check_pools, pools_of
 from examples.capacity_service.checks.model import PoolModel
 from examples.capacity_service.entity import Pool
+from tests.checkers.bounds import Reading, check_limits
+from tests.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
+from tests.checkers.read_model import Seen, check_seen
 from tests.simulation.errands import Porter, check_errands
 from tests.simulation.hazards import CROWDED, UNREADABLE, Meter, MeterModel, check_meters
 from tests.workflow.plans import Purse, check_purses, play

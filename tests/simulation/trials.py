@@ -24,9 +24,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.checkers import Violation, read_contents
-from actorkit.testing.checkers.bounds import Reading
 from actorkit.testing.checkers.contents import Contents
-from actorkit.testing.checkers.read_model import Seen, check_converged, read_published
 from actorkit.testing.simulation.faults import FaultPlan, swarm
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import StoreSettings
@@ -34,6 +32,8 @@ from actorkit.testing.simulation.trial import Case, Finding, Result, Trial
 from actorkit.testing.simulation.world import World
 from actorkit.workflow.settings import WorkflowSettings
 from examples.capacity_service.entity import Pool
+from tests.checkers.bounds import Reading
+from tests.checkers.read_model import Seen, check_converged, read_published
 from tests.simulation.capacity import Capacity, CapacitySettings
 from tests.simulation.errands import Errands, Porter
 from tests.simulation.hazards import Hazards, Meter

@@ -19,7 +19,6 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_rejection
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.testing.checkers import Operation, Outcome, read_contents
-from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions.history import promised_records, read_transaction
 from actorkit.transactions.losses import losses
@@ -35,6 +34,7 @@ from actorkit.transactions.records import (
 )
 from actorkit.transactions.shares import record_at, transaction_id
 from actorkit.transactions.verifying import verify_journal
+from tests.checkers.journal_audit import audit_journal, check_acknowledged
 from tests.projection.boxes import ask
 from tests.projection.conftest import url as url
 from tests.replication.kit import cli

@@ -36,12 +36,12 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovering.undo_policy import UndoPolicy
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.checkers import read_contents
-from actorkit.testing.checkers.journal_audit import audit_journal
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
 from actorkit.transactions.convoy_participant import ConvoyParticipant
 from actorkit.transactions.records import record_in
+from tests.checkers.journal_audit import audit_journal
 from tests.sharding.slow_world import COMMAND_S, Quote, run
 from tests.support.waiting import until
 from tests.transactions.bank import NotYet, TooLittle, Wallet

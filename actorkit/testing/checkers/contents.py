@@ -3,7 +3,7 @@
 ::
 
     contents = await read_contents(store)
-    violations = audit_journal(contents) + check_acknowledged(contents, history)
+    violations = check_serializable(contents, history, model)
 """
 
 from __future__ import annotations

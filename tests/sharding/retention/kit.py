@@ -7,7 +7,7 @@ from actorkit.clock import SystemClock
 from actorkit.journal.tools.survey import survey
 from actorkit.projection import Table, key, on
 from actorkit.testing.checkers import read_contents
-from actorkit.testing.checkers.journal_audit import audit_journal
+from tests.checkers.journal_audit import audit_journal
 from tests.support.waiting import until
 
 
