@@ -13,9 +13,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.old_release, pytest.mark.asyncio]
 
 PROGRAM = """
 import asyncio, sys
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit import ActorSystem, Event, PersistentActor, State, SystemSettings, applies, command
 from actorkit.cluster.settings import ClusterSettings
-from actorkit._node.config import SystemSettings
 
 class Added(Event):
     pass

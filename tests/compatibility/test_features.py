@@ -18,7 +18,7 @@ pytestmark = pytest.mark.thorough
 OLD_LATE_JOINER = """
 import asyncio, sys, msgspec
 from actorkit.cluster.member import Member
-from actorkit._base.ids import NodeId
+from actorkit.ids import NodeId
 from actorkit.journal.urls import journal_from_url
 
 async def main():
