@@ -14,7 +14,7 @@ from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast,
 import msgspec
 
 from actorkit._base.serialization.encoding import check_size
-from actorkit._base.serialization.marks import marked_arguments, stored_arguments
+from actorkit._base.serialization.marks import marked_arguments
 from actorkit._base.serialization.models import dumped
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
@@ -159,7 +159,7 @@ class Cron:
             ) from error
         members = marked_arguments(workflow.signature.encode_sent(bound))
         del members[_tick_parameter(workflow)]
-        arguments = stored_arguments(members)
+        arguments = msgspec.msgpack.encode(members)
         check_size(f"the scheduled arguments of {workflow.name}", arguments, _ARGUMENTS_MAX_BYTES)
         fields = " ".join(self.expression.split()), self.zone, self.overlap, self.catch_up, workflow.name
         # The encoded arguments would not do for the digest: the order of a set differs between processes.

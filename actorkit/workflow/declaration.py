@@ -26,7 +26,6 @@ from msgspec.inspect import AnyType, Metadata, UnionType
 from actorkit._base.ids import PersistenceId
 from actorkit._base.serialization.encoding import Encoding, check_size
 from actorkit._base.serialization.given import given_of
-from actorkit._base.serialization.marks import PREFIX, marked_arguments, stored_arguments
 from actorkit._base.serialization.model_types import storable
 from actorkit._base.serialization.models import all_parts
 from actorkit._base.serialization.signatures import Signature
@@ -151,8 +150,6 @@ class Workflow(Generic[P, R]):
         """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature. Internal."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode_sent(bound)
-        if PREFIX in arguments:
-            arguments = stored_arguments(marked_arguments(arguments))
         check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
         given = b""
         if current_execution() is None:  # A workflow function is deterministic, and so are its validators.

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, downcasts, upcasts
 from actorkit._base.serialization.call_schemas import conflicts, value_schema
 from actorkit._base.serialization.exchange import OtherRelease
-from actorkit._base.serialization.marks import stored_arguments, unmarked
+from actorkit._base.serialization.marks import unmarked
 from actorkit._base.serialization.signatures import Signature
 from actorkit._base.serialization.values import EXACT
 from actorkit.errors import IdempotencyKeyReused
@@ -247,7 +247,7 @@ def test_a_dict_keeps_a_key_that_looks_like_a_mark(key):
     value = ({key: [1]}, Euros(7), {})
     assert replied(value, declared, declared) == value
     assert passed(value, declared, declared) == value
-    assert echo_of(dict).decode(stored_arguments({"value": {key: 1}})) == ({key: 1},)
+    assert echo_of(dict).decode(msgspec.msgpack.encode({"value": {key: 1}})) == ({key: 1},)
 
 
 def test_a_changed_record_does_not_hide_the_versions():

@@ -113,17 +113,18 @@ def test_an_event_in_a_schedule_passes_through_its_upcaster():
     async def tips_after(run: Run, tick: datetime, tipped: InCents) -> None: ...
 
     plan = Cron("0 3 * * *", "UTC").runs(tips_before, Tipped(1))
-    assert msgspec.msgpack.decode(plan.arguments) == {"tipped": {"amount": 1}}
+    assert plan.arguments.count(b"tipped") == 1
+    # Release 0.9.0 has stored the argument a second time, without its version.
+    repeated = b"\x82" + plan.arguments[1:] + msgspec.msgpack.encode({"tipped": Tipped(1)})[1:]
     tick = datetime(2026, 1, 1, tzinfo=UTC)
-    assert tips_after.signature.decode_sent(with_tick(tips_after, plan.arguments, tick), b"") == (tick, InCents(100))
+    for stored in (plan.arguments, repeated):
+        assert tips_after.signature.decode_sent(with_tick(tips_after, stored, tick), b"") == (tick, InCents(100))
 
 
 def test_a_start_and_a_signal_have_the_digests_of_release_0_4_0():
     run = tipping.reference(NOWHERE, "a")
     start = run.start(Tipped(1))
     beginning = msgspec.structs.replace(start.args[0], arguments=msgspec.msgpack.encode({"tipped": Tipped(1)}))
-    # Release 0.4.0 holds a run if it finds an unknown key in this way.
-    assert msgspec.msgpack.decode(start.args[0].arguments) == {"tipped": {"amount": 1}}
     signal = ("Tipped", msgspec.msgpack.encode(Tipped(1)), b"")
     for call, earlier in (start, (beginning,)), (run.signal(Tipped(1)), signal):
         call.close()

@@ -5,7 +5,7 @@ The reader needs no schema of the writer, because records are encoded with the n
 - A value that lacks a field with a default, and also has an unknown field, is refused. The field may have been renamed
   or moved. Either difference alone is an added or a removed field, and is accepted.
 - A value names the fields that it may omit, as with ``omit_defaults``, so those do not count as lacking.
-- An event carries its version, and the result of its downcaster, under keys that actorkit 0.4.0 ignores. An event
+- An event carries its version, and the result of its downcaster, under keys that decoders ignore. An event
   without these keys is taken to have the reader's version. As in the journal, only the outermost event is converted.
 - A long collection carries the versions once, so that a reader with the same versions need not visit its events.
 """

@@ -1,12 +1,11 @@
 """Marks: extra keys in an encoded record that tell another release how to read it.
 
 During a deploy, a reader may have another version of an event than its writer. So the writer adds the version to the
-event's map, under the key ``@ak.v``. Decoders ignore such keys, also in actorkit 0.4.0. ``exchange`` has the rules.
+event's map, under the key ``@ak.v``. Decoders ignore such keys. ``exchange`` has the rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -26,7 +25,6 @@ MARKS: Final = (VERSION, VERSIONS, DOWNCAST, OMITTED)
 MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 
-_REPEATED_MAX_BYTES: Final = 100_000
 _WRAPPER: Final = b"\xdc\x00\x01"
 """An array of one item, with a longer header than the encoder writes. It tells a mark from a key of the user's dict."""
 _KEYS: Final = frozenset(map(msgspec.msgpack.encode, MARKS))
@@ -82,24 +80,11 @@ def unmarked(data: bytes) -> bytes:
     return joined_map([part for pair in kept.items() for part in pair], data[0])
 
 
-def stored_arguments(arguments: Mapping[str, Any]) -> bytes:
-    """Encode the arguments of a run. Each one that has marks is repeated without them, unless the input is large.
-
-    Release 0.4.0 holds a run whose arguments have unknown keys. It sees only the last value under each name.
-    """
-    data = msgspec.msgpack.encode(arguments)
-    if PREFIX not in data or len(data) > _REPEATED_MAX_BYTES:
-        return data
-    items = [bytes(item) for item in split_map(data)]
-    for name, value in zip(items[::2], items[1::2], strict=True):
-        bare = unmarked(value)
-        if bare != value:
-            items += [name, bare]
-    return joined_map(items, data[0])
-
-
 def marked_arguments(data: bytes) -> dict[str, Raw]:
-    """Reverse ``stored_arguments``. The values stay encoded."""
+    """Decode the arguments of a run. The values stay encoded.
+
+    Releases up to 0.9.0 have stored each argument that has marks a second time, without them. The first one counts.
+    """
     arguments = msgspec.msgpack.decode(data, type=dict[str, Raw])
     if PREFIX in data:
         items = split_map(data)

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit._base.serialization.marks import marked_arguments, stored_arguments
+from actorkit._base.serialization.marks import marked_arguments
 from actorkit.errors import ConfigurationError
 from actorkit.workflow.model.beginnings import Beginning
 
@@ -53,7 +53,7 @@ def job_turn(arguments: bytes) -> bytes:
 
 def with_job_turn(beginning: Beginning, turn: bytes) -> Beginning:
     """Give a job an earlier ``job_turn``, unless it has a key or a priority of its own. The digest omits both."""
-    arguments = stored_arguments(_decode_arguments(turn) | marked_arguments(beginning.arguments))
+    arguments = msgspec.msgpack.encode(_decode_arguments(turn) | marked_arguments(beginning.arguments))
     return msgspec.structs.replace(beginning, arguments=arguments)
 
 
