@@ -17,9 +17,6 @@ from actorkit.errors import InvalidId
 ShardId = NewType("ShardId", int)
 """The number of a shard, from 0 to one less than the number of shards."""
 
-Epoch = NewType("Epoch", int)
-"""The number of times that a shard has been acquired. It only grows, and is 0 before the first time."""
-
 ActorPath = NewType("ActorPath", str)
 """The place of an actor in its system's tree, as in ``/orders/worker-3``. It is unique among running actors."""
 

@@ -132,7 +132,6 @@ class Call(CoroutineLike[R]):
         "context",
         "deadline",
         "deadline_s",
-        "error_class",
         "fence",
         "future",
         "handler",
@@ -188,8 +187,6 @@ class Call(CoroutineLike[R]):
         """The seed of the calling run, if the call may start a child run."""
         self.is_checked = False
         """True for a message whose arguments have passed its sender's declared checks."""
-        self.error_class: type[CallError] | None = None
-        """The class of the call's error, if it has one. Reading the future would mark that error as retrieved."""
         self.is_new_work = False
         """True if the application has made the call, and it continues no earlier work. Overload may refuse it."""
         self.age_s = 0.0
@@ -366,7 +363,6 @@ class Call(CoroutineLike[R]):
 
     def _raise(self, error: CallError) -> None:
         self.in_doubt = isinstance(error, OutcomeUnknown)
-        self.error_class = type(error)
         self.future.set_exception(error)
         if self.remote is not None:
             self.remote.ended(self)

@@ -71,11 +71,6 @@ class Guards:
     require: Callable[[Iterable[str] | None], None]
     """Checks that the view has loaded these entities, or all for ``None``. Any thread may call it."""
 
-    @classmethod
-    def of_bare_map(cls, values: LwwMap[Any]) -> Guards:
-        """Return the guards of a map that belongs to no system."""
-        return cls("The view", values, Connection(), lambda name: None, lambda ids: None)
-
     def check_current(self) -> None:
         """Check that the view still receives changes. Any thread may call it."""
         if self.values.feeds.closed or self.connection.process is not this_process():
