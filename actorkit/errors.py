@@ -40,7 +40,6 @@
     │   ├── MessageTooLarge              the message exceeds the size limit
     │   └── UpdateRefused                a read model update is invalid
     ├── ConnectionFailed                 another node is unreachable
-    │   └── HandshakeFailed              the peer is not a compatible node of this cluster
     ├── SimulationError                  a simulation cannot continue
     │   ├── SimulationEscape             the code used a real clock, socket or thread
     │   └── SimulationStuck              the run waits for something that never happens
@@ -614,10 +613,6 @@ class ConnectionFailed(ActorkitError):
 
     def __str__(self) -> str:
         return f"There is no connection to {self.address}: {_ended(self.why)}"
-
-
-class HandshakeFailed(ConnectionFailed):
-    """The peer is not an actorkit node, or it has another cluster, protocol version or secret."""
 
 
 # ------------------------------------------------------------------------------------------------------ simulations

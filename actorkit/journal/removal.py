@@ -18,7 +18,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import starmap
 from operator import attrgetter
-from typing import Final, Protocol, cast
+from typing import Final, Protocol
 
 from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Journal, Recorded
@@ -36,11 +36,6 @@ class RemovalStore(Removals, Protocol):
     def removes_records(self) -> bool:
         """True if the store supports removal. A wrapper returns the value of the store behind it."""
         ...
-
-
-def removal_store(store: object) -> RemovalStore | None:
-    """Return the store if it can remove records, otherwise ``None``."""
-    return cast("RemovalStore | None", parts_of(store).removals)
 
 
 async def newest_origin(store: object, stream: str, max_sequence: int | None, max_time_us: int | None) -> int:
