@@ -11,8 +11,9 @@ from rich.filesize import decimal
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, print_table, progress_shown, table_of, with_journal
 from actorkit.cli.options import Duration, only_journal_url
-from actorkit.journal import archive as archiving
+from actorkit.journal.archive import archiver
 from actorkit.journal.archive.archiver import AGE_MIN, KEEP_REPLACED, archive_of
+from actorkit.journal.archive.cleaning import Cleanup
 from actorkit.journal.protocols import Store
 from actorkit.journal.tools.usage import Usage, measure_usage
 from actorkit.workflow.model.state import Phase
@@ -65,7 +66,7 @@ def archive(
 
     async def work(store: Store) -> None:
         with progress_shown() as progress:
-            moved = await archiving.archive_journal(
+            moved = await archiver.archive_journal(
                 store,
                 to=to,
                 older_than=older_than,
@@ -92,7 +93,7 @@ def archive(
     with_journal(url, work)
 
 
-def _print_cleanup(cleanup: archiving.Cleanup) -> None:
+def _print_cleanup(cleanup: Cleanup) -> None:
     if cleanup.replaced_segments:
         click.echo(f"Replaced {cleanup.replaced_segments:,} segments that held {cleanup.records:,} removed records.")
     if cleanup.deleted_files:
@@ -114,7 +115,7 @@ def move_archive(url: str, to: str) -> None:
 
     async def work(store: Store) -> None:
         with progress_shown() as progress:
-            location = await archiving.move_archive(store, to, progress=progress)
+            location = await archiver.move_archive(store, to, progress=progress)
         click.echo(f"The archive is now at {printable(location)}.")
 
     with_journal(url, work)
@@ -122,7 +123,7 @@ def move_archive(url: str, to: str) -> None:
 
 async def check_archive(store: Store) -> None:
     """Check that the archive can be read, for ``journal check``."""
-    if (location := await archiving.check_archive(store)) is not None:
+    if (location := await archiver.check_archive(store)) is not None:
         click.echo(f"The archive at {printable(location)} is readable.")
 
 
