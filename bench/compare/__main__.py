@@ -1,10 +1,9 @@
-"""Measures actorkit and its peers into bench/compare/results.json, and writes docs/benchmarks.md from that file.
+"""Measures actorkit and its peers into bench/compare/results.json, and writes the tables of docs/benchmarks.md.
 
-``peers.py`` lists the peers, ``programs/`` has their programs, ``measuring.py`` runs one, and ``page/`` renders.
+``peers.py`` lists the peers for commands and workflows, ``programs/`` has their programs, ``measuring.py`` runs one.
 ``service/`` measures the capacity service against plain SQL, without a standby and with one.
-``scale/`` counts its rate on more nodes, and ``bench/http/baskets.py`` measures its orders of several pools.
-``transfers.py`` measures the ways to move money between accounts, and ``jobs.py`` the job queues.
-``large.py`` compares a large journal with an empty one.
+``scale/`` counts its rate on more nodes, and ``bench/http/baskets.py`` measures its orders of several slots.
+``transfers.py`` measures the ways to move money between accounts. ``tables.py`` and ``page.py`` render the results.
 """
 
 from __future__ import annotations
@@ -20,14 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.environments import BUILD, ROOT, NotInstalled, compiled_python, conda_forge, has_compiler
-from bench.compare.job_systems import SYSTEMS
-from bench.compare.jobs import measure_jobs
-from bench.compare.large import measure_large
+from bench.compare.environments import BUILD, ROOT, NotInstalled, compiled_python, has_compiler
 from bench.compare.measuring import Comparison
-from bench.compare.page import write_page
+from bench.compare.page import write_pages
 from bench.compare.peers import BY_NAME, PEERS, baseline_of, compiled_side, interpreter
-from bench.compare.processes import TEMPORAL, PeerFailed, kill_with_descendants, scratch
+from bench.compare.processes import PeerFailed, kill_with_descendants, scratch
 from bench.compare.scale.clock import require_pacer
 from bench.compare.scale.measuring import measure_scale
 from bench.compare.service.measuring import measure_service, measure_standby
@@ -38,34 +34,26 @@ RESULTS = Path(__file__).with_name("results.json")
 REPORT = "report"
 REPORT_MAX_S = 1_800
 TRANSFERS = "transfers"
-JOBS = "jobs"
-LARGE = "large"
 SERVICE = "service"
 STANDBY = "standby"
 BASKETS = "baskets"
 SCALE = "scale"
-PARTS = [SERVICE, STANDBY, BASKETS, SCALE, *BY_NAME, LARGE, TRANSFERS, JOBS, REPORT]
+PARTS = [SERVICE, STANDBY, BASKETS, SCALE, *BY_NAME, TRANSFERS, REPORT]
 GROUPS = {peer.group: [each.name for each in PEERS if each.group == peer.group] for peer in PEERS}
 
 
 def _install(part: str) -> None:
-    if part == JOBS:
-        for system in SYSTEMS:
-            interpreter(system.environment)
-        return
     if part == SERVICE and has_compiler():
         compiled_python()
     if part == SCALE:
         require_pacer()
-    if part in (SERVICE, STANDBY, BASKETS, SCALE, LARGE, REPORT, TRANSFERS):
+    if part in (SERVICE, STANDBY, BASKETS, SCALE, REPORT, TRANSFERS):
         interpreter("actorkit")
         return
     baseline_of(BY_NAME[part]).command()
     BY_NAME[part].command()
     if compiled := compiled_side(BY_NAME[part]):
         compiled.command()
-    if part == "temporal":
-        conda_forge(TEMPORAL)
 
 
 def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:
@@ -93,11 +81,12 @@ def _measure_part(part: str, data: Path, comparison: Comparison, *, quick: bool)
         comparison.close()
         measure = {
             SERVICE: measure_service,
-            LARGE: measure_large,
-            TRANSFERS: measure_transfers,
+            STANDBY: measure_standby,
             BASKETS: measure_baskets,
+            SCALE: measure_scale,
+            TRANSFERS: measure_transfers,
+            REPORT: _measure_report,
         }
-        measure |= {STANDBY: measure_standby, SCALE: measure_scale, JOBS: measure_jobs, REPORT: _measure_report}
         with scratch(data) as directory:
             return {"machine": machine.describe(directory), **measure[part](directory, quick=quick)}
     except NotInstalled as error:
@@ -114,7 +103,7 @@ def _arguments() -> argparse.Namespace:
     names = [*PARTS, *GROUPS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"measure only these: {', '.join(names)}")
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--render", action="store_true", help="measure nothing; write the page from the stored results")
+    mode.add_argument("--render", action="store_true", help="measure nothing; write the tables from the stored results")
     mode.add_argument("--install", action="store_true", help="measure nothing; install the peers into build/compare")
     parser.add_argument("--quick", action="store_true", help="a smoke run, written to build/compare/quick")
     parser.add_argument("--data", type=Path, default=Path("/var/tmp"), help="the databases' directory (%(default)s)")
@@ -149,7 +138,8 @@ def main() -> int:
             results[part] = _measure_part(part, data, comparison, quick=arguments.quick)
             file.write_text(json.dumps(results, indent=1, allow_nan=False) + "\n")
             print(f"    {results[part].get('problem', 'measured')} ({time.monotonic() - begin_s:.0f} s)", flush=True)
-    print(f"wrote {write_page(results, root).relative_to(ROOT)}")
+    for page in write_pages(results, root):
+        print(f"wrote {page.relative_to(ROOT)}")
     return int(any(results[part].get("problem", "").startswith("failed") for part in parts))
 
 

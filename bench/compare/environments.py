@@ -20,7 +20,6 @@ ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "compare"
 PEKKO = Path(__file__).with_name("programs") / "pekko"
 PYTHON = "python 3.13.*"
-"""casty needs 3.12 or newer."""
 INSTALL_MAX_S = 900
 
 
@@ -54,7 +53,7 @@ def _once(name: str, wanted: str, install: Callable[[Path], None]) -> Path:
 
 
 def conda_forge(spec: str) -> Path:
-    """The ``bin`` directory of a conda-forge package, such as ``temporalio-cli ==1.7.0``."""
+    """The ``bin`` directory of a conda-forge package, such as ``python 3.13.*``."""
     return (
         _once(spec.split()[0], spec, lambda directory: _run([sys.executable, "-m", __name__, spec, directory])) / "bin"
     )

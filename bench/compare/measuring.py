@@ -10,8 +10,8 @@ from typing import Any
 
 from bench.compare import machine
 from bench.compare.peers import Peer, baseline_of, compiled_side
-from bench.compare.plans import CHECKPOINT_TIMEOUT, Load, Plan, loads_of, plan_for
-from bench.compare.processes import Postgres, scratch, temporal_server
+from bench.compare.plans import CHECKPOINT_TIMEOUT, Load, loads_of, plan_for
+from bench.compare.processes import Postgres, scratch
 from bench.compare.subject import Rounds, Subject, running
 
 
@@ -54,16 +54,14 @@ class Comparison:
             subjects = {name: self._started[side][0] for name, side in sides.items()}
             for subject in subjects.values():
                 subject.check_deduplication()  # This also activates entities that have been idle for long.
-            rounds = Rounds(subjects, plan, self._postgres)
+            rounds = Rounds(subjects, plan)
             for shape, load in loads_of(peer, plan).items():
                 rounds.play(shape, load)
-            rounds.play_light(list(subjects) if peer.is_ours else ["own", "baseline"])
-            result |= rounds.result | self._finish(peer, plan)
+            result |= self._started[peer][1]
+            result["peak"] = rounds.rates
             if not peer.is_ours:
-                for name in subjects.keys() - {"own"}:
-                    subjects[name].check_stored()
-            elif compiled:
-                result["compiled"] = self._finish(compiled, plan)
+                subjects["own"].kill_at_full_load()
+            result["verified"] = sum(subject.check_stored() for subject in subjects.values())
         return result
 
     def _open(self, group: str) -> None:
@@ -74,11 +72,9 @@ class Comparison:
 
     def _start(self, peer: Peer, stack: ExitStack) -> None:
         """Starts the program and measures its recovery. Later, the faster peers would have more events to recover."""
-        plan, database, server = plan_for(peer, quick=self._quick), self._postgres.new_database(), {}
-        if peer.name == "temporal":
-            database, server = stack.enter_context(temporal_server(self._directory))
-        subject = stack.enter_context(running(peer, plan, database, self._directory))
-        result = {name: {**values, **server.get(name, {})} for name, values in subject.description.items()}
+        plan = plan_for(peer, quick=self._quick)
+        subject = stack.enter_context(running(peer, plan, self._postgres.new_database(), self._directory))
+        result = dict(subject.description)
         if plan.entities:
             subject.check_rejection()
         subject.check_deduplication()
@@ -93,14 +89,5 @@ class Comparison:
 
     def _warm_up(self, peer: Peer) -> None:
         subject, result = self._started[peer]
-        load = Load(plan_for(peer, quick=self._quick).entities, keyed=bool(peer.keys))
+        load = Load(plan_for(peer, quick=self._quick).entities, keyed=peer.has_keys)
         result["warm_up_calls"] = subject.warm_up(load)
-
-    def _finish(self, peer: Peer, plan: Plan) -> dict[str, Any]:
-        """Measures latency under load, and checks durability. Returns all results that the program has on its own."""
-        subject, result = self._started[peer]
-        capacity = subject.capacity(plan.capacity_s)
-        latency = {"half": subject.latency(capacity / 2, plan.load_s), "full": subject.latency(capacity, plan.load_s)}
-        if not peer.is_ours:
-            subject.kill_at_full_load()
-        return result | {"latency": latency, "verified": subject.check_stored()}

@@ -14,8 +14,7 @@ ROUND_S = 5.0
 WARM_COMMANDS = 1_050 * ENTITIES
 """Takes every entity past ``snapshot_every_events``."""
 WARM_STREAMS = 102_000
-"""More runs or entities than ``streams_cached_max`` and ``entities_max``."""
-FEW_CALLERS = 64, 1
+"""More runs than ``streams_cached_max`` and ``entities_max``."""
 
 
 @dataclass(frozen=True)
@@ -42,31 +41,22 @@ class Plan:
     """Each load runs for this long before it is measured."""
     rounds: int = 3
     round_s: float = ROUND_S
-    capacity_s: float = 2.0
-    light_rounds: int = 6
-    light_round_s: float = ROUND_S
-    load_s: float = 3.0
     kills: int = 3
     timeout_s: float = 20.0
     outage_max_s: float = 45.0
     backlog_max: int = 50_000
 
     def quick(self) -> Plan:
-        plan = replace(self, warm_up_s=0.2, warm_up_calls=0, lead_in_s=0.05, rounds=1, round_s=0.2)
-        return replace(plan, capacity_s=0.3, light_rounds=2, light_round_s=0.25, load_s=0.3, kills=1)
+        return replace(self, warm_up_s=0.2, warm_up_calls=0, lead_in_s=0.05, rounds=1, round_s=0.2, kills=1)
 
 
-_HTTP = Plan(in_flight=128, round_s=5.5)
-_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5, round_s=5.5)
+_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5)
 _PLANS = {
     "actorkit": Plan(warm_up_calls=WARM_COMMANDS),
     # The JIT compiler needs the long warm-up, and time to adapt to each load.
-    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0, rounds=5),
-    "fastapi-actorkit": replace(_HTTP, warm_up_calls=WARM_COMMANDS, rounds=6),
-    "fastapi-row-locks": _HTTP,
-    "actorkit-workflows": replace(_WORKFLOWS, warm_up_calls=WARM_STREAMS, rounds=6),
-    "dbos": replace(_WORKFLOWS, warm_up_s=10.0, rounds=5),
-    "temporal": replace(_WORKFLOWS, in_flight=20),  # More runs at once overload the development server.
+    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0),
+    "actorkit-workflows": replace(_WORKFLOWS, warm_up_calls=WARM_STREAMS),
+    "dbos": replace(_WORKFLOWS, warm_up_s=10.0),
 }
 
 
@@ -77,8 +67,11 @@ def plan_for(peer: Peer, *, quick: bool) -> Plan:
 
 def loads_of(peer: Peer, plan: Plan) -> dict[str, Load]:
     """The loads of the peer's rounds, by their name in the results."""
-    loads = {"many": Load(plan.entities), "many_keyed": Load(plan.entities, keyed=True)}
-    if peer.group == "commands":
-        loads |= {f"callers_{count}": Load(plan.entities, keyed=True, callers=count) for count in FEW_CALLERS}
-        loads |= {"one": Load(1), "one_keyed": Load(1, keyed=True)}
-    return {shape: load for shape, load in loads.items() if peer.keys or not load.keyed}
+    if not peer.has_keys:
+        return {"many": Load(plan.entities)}
+    return {
+        "many_keyed": Load(plan.entities, keyed=True),
+        "callers_64": Load(plan.entities, keyed=True, callers=64),
+        "callers_1": Load(plan.entities, keyed=True, callers=1),
+        "one_keyed": Load(1, keyed=True),
+    }

@@ -1,15 +1,13 @@
-"""The processes of a measurement: PostgreSQL, Temporal's server and the peers' programs, all on loopback."""
+"""The processes of a measurement: PostgreSQL and the peers' programs, all on loopback."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import select
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -17,7 +15,7 @@ from typing import Any
 
 import psutil
 
-from bench.compare.environments import ROOT, conda_forge
+from bench.compare.environments import ROOT
 from tests.support.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
@@ -30,15 +28,6 @@ POSTGRES_SETTINGS = (
     "wal_sync_method",
     "shared_buffers",
     "checkpoint_timeout",
-)
-TEMPORAL = "temporalio-cli ==1.7.0"
-TEMPORAL_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL")
-TEMPORAL_CONFIG = (
-    "frontend.enableServerVersionCheck=false",
-    "system.enableEagerWorkflowStart=true",
-    "system.enableActivityEagerExecution=true",
-    # By default the only history shard looks for new tasks 20 times a second, which adds up to 50 ms to each step.
-    "history.transferProcessorMaxPollRPS=1000",
 )
 
 
@@ -111,7 +100,7 @@ class Postgres:
         self.port = reserved_port()
         os.environ["PGPORT"] = str(self.port)  # For the server, pg_isready and psql.
         self.server = PostgresServer(directory)
-        self.server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on"}
+        self.server.options |= {"listen_addresses": "127.0.0.1"}
         self.server.options |= {"shared_buffers": SHARED_BUFFERS, **options}
 
     def __enter__(self) -> Postgres:
@@ -136,10 +125,6 @@ class Postgres:
             map(int, self.run(database, "SELECT pid FROM pg_stat_activity WHERE datname <> current_database()"))
         )
 
-    def checkpoints(self) -> int:
-        """The number of checkpoints that the server has completed."""
-        return (self.server.directory / "log").read_bytes().count(b"checkpoint complete")
-
     def run(self, database: str, *statements: str) -> list[str]:
         """Runs SQL, and returns the lines of its output."""
         psql = [self.server.programs / "psql", "-XAtq", "-vON_ERROR_STOP=1", database]
@@ -154,33 +139,6 @@ class Postgres:
     def settings(self) -> dict[str, str]:
         values = self.run(self.server.url, *(f"SHOW {name}" for name in POSTGRES_SETTINGS))
         return dict(zip(POSTGRES_SETTINGS, values, strict=True))
-
-
-@contextmanager
-def temporal_server(directory: Path) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Temporal's development server on a database file: its address, and its version and settings."""
-    temporal, port = conda_forge(TEMPORAL) / "temporal", reserved_port()
-    address = f"127.0.0.1:{port}"
-    command = [temporal, "server", "start-dev", "--headless", "--ip=127.0.0.1", f"--port={port}", "--log-level=error"]
-    command += [f"--db-filename={directory / 'temporal.db'}"]
-    command += [f"--sqlite-pragma={pragma}" for pragma in TEMPORAL_PRAGMAS]
-    command += [f"--dynamic-config-value={value}" for value in TEMPORAL_CONFIG]
-    environment = {"HOME": str(directory), "TEMPORAL_VERSION_CHECK_DISABLED": "1"}
-    with (directory / "temporal.log").open("wb") as log:
-        server = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
-    try:
-        until_s = time.monotonic() + ANSWER_MAX_S
-        ready = [temporal, "operator", "namespace", "describe", "--namespace=default", f"--address={address}"]
-        while subprocess.run(ready, env=environment, capture_output=True, timeout=ANSWER_MAX_S).returncode:
-            if server.poll() is not None or time.monotonic() > until_s:
-                raise PeerFailed(f"the server did not start: {(directory / 'temporal.log').read_text()[-300:]}")
-            time.sleep(0.2)
-        about = subprocess.check_output([temporal, "--version"], env=environment, text=True)
-        versions = {"temporalio-cli": TEMPORAL.partition("==")[2], "server": re.search(r"Server ([\w.]+)", about)[1]}
-        settings = dict(each.split("=") for each in (*TEMPORAL_PRAGMAS, *TEMPORAL_CONFIG))
-        yield address, {"versions": versions, "settings": settings}
-    finally:
-        kill_with_descendants(server)
 
 
 class RunningProgram:

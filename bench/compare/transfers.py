@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -16,7 +15,6 @@ from bench.compare.processes import PeerFailed, Postgres, RunningProgram
 from bench.compare.programs.bank import ACCOUNTS, ALL, OPENING_CENTS
 
 FEE_BY_LOAD = {"uniform": 0, "fee": 1}
-PROCESSES = (1, 2)
 
 
 @dataclass(frozen=True)
@@ -27,36 +25,13 @@ class Way:
     title: str
     module: str
     callers: tuple[int, ...]
-    """The numbers of concurrent callers to try, over all processes."""
-    setup: str
+    """The numbers of concurrent callers to try."""
 
 
 WAYS = (
-    Way(
-        "transactions",
-        "actorkit transactions",
-        "actorkit_transactions",
-        (128, 256, 512),
-        "One entity per account, and the default settings. The program does not say which account is busy. Each "
-        "account stores an event with the key. The processes restart after every account has got its first key.",
-    ),
-    Way(
-        "sagas",
-        "actorkit sagas",
-        "actorkit_sagas",
-        (128, 256, 512),
-        "The same entities. A transfer is a workflow with one step per account, and the key is the run's id. Other "
-        "callers can see half of a transfer.",
-    ),
-    Way(
-        "row-locks",
-        "Row locks in one SQL function",
-        "row_lock_transfers",
-        (4, 12, 32),
-        "asyncpg, with one connection per caller and one round trip per transfer. The function inserts one row with "
-        "the key, and updates the balances in a fixed order, the fee account last. It keeps no history per account, "
-        "and does not remember rejections.",
-    ),
+    Way("transactions", "actorkit transactions", "actorkit_transactions", (128, 256, 512)),
+    Way("sagas", "actorkit sagas", "actorkit_sagas", (128, 256, 512)),
+    Way("row-locks", "one SQL function", "row_lock_transfers", (4, 12, 32)),
 )
 
 
@@ -68,7 +43,7 @@ class Plan:
     warm_up_s: float = 14.0
     """After each start of the processes. Nearly all accounts load their key filters in this time."""
     trial_s: float = 2.0
-    rounds: int = 5
+    rounds: int = 3
     round_s: float = ROUND_S
     """The whole measurement lasts long enough for several passes of autovacuum and many checkpoints."""
 
@@ -77,62 +52,49 @@ QUICK = Plan(warm_up_s=0.3, trial_s=0.1, rounds=1, round_s=1.0)
 
 
 class _Side:
-    """The processes of one way, on a database of their own."""
+    """The program of one way, on a database of its own."""
 
     def __init__(self, way: Way, postgres: Postgres, directory: Path) -> None:
         self.way = way
         self._postgres = postgres
         self._directory = directory
         self._database = postgres.new_database()
-        self._programs: list[RunningProgram] = []
         self._expected = Counter(dict.fromkeys(ALL, OPENING_CENTS))
 
     @contextmanager
-    def running(self, processes: int) -> Iterator[None]:
-        """Runs the processes, and kills them afterwards."""
+    def running(self) -> Iterator[None]:
+        """Runs the program, and kills it afterwards."""
         command = [interpreter("actorkit"), "-m", f"bench.compare.programs.{self.way.module}"]
-        with ExitStack() as stack:
-            self._programs = [
-                stack.enter_context(RunningProgram(command, self._database, self._directory)) for _ in range(processes)
-            ]
+        with RunningProgram(command, self._database, self._directory) as self.program:
             yield
-            for moved in self.ask("moved"):
-                self._expected.update(moved)
-
-    def ask(self, *words: object) -> list[Any]:
-        """Asks all processes at the same time."""
-        with ThreadPoolExecutor(len(self._programs)) as threads:
-            return list(threads.map(lambda program: program.ask(*words), self._programs))
-
-    def description(self) -> dict[str, Any]:
-        return self._programs[0].description()
+            self._expected.update(self.program.ask("moved"))
 
     def check_balances(self) -> None:
         """Fails unless every balance is exactly what the acknowledged transfers of all earlier processes give."""
-        found = self._programs[0].ask("balances")
+        found = self.program.ask("balances")
         if wrong := [name for name in ALL if found[name] != self._expected[name]]:
             raise PeerFailed(f"{len(wrong):,} balances of {self.way.title} are wrong, such as that of {wrong[0]}")
 
     def peak(self, fee: int, callers: int, seconds: float) -> dict[str, float]:
         server_cpu_s = self._postgres.cpu_s()
-        answers = self.ask("peak", fee, callers // len(self._programs), int(seconds * 1000))
+        answer = self.program.ask("peak", fee, callers, int(seconds * 1000))
         server_cpu_s = self._postgres.cpu_s() - server_cpu_s
-        transfers = sum(each["transfers"] for each in answers)
+        transfers = answer["transfers"]
         return {
-            "per_second": round(transfers / max(each["seconds"] for each in answers), 1),
-            "program_cpu_us": round(sum(each["cpu_s"] for each in answers) / transfers * 1e6, 1),
+            "per_second": round(transfers / answer["seconds"], 1),
+            "program_cpu_us": round(answer["cpu_s"] / transfers * 1e6, 1),
             "server_cpu_us": round(server_cpu_s / transfers * 1e6, 1),
-            "mean_ms": round(sum(each["waited_s"] for each in answers) / transfers * 1e3, 2),
+            "mean_ms": round(answer["waited_s"] / transfers * 1e3, 2),
         }
 
 
 @contextmanager
-def _all_running(sides: list[_Side], processes: int) -> Iterator[None]:
+def _all_running(sides: list[_Side]) -> Iterator[None]:
     with ExitStack() as stack:
         for side in sides:
-            stack.enter_context(side.running(processes))
+            stack.enter_context(side.running())
         for side in sides:
-            side.ask("join", processes)
+            side.program.ask("join", 1)
         yield
 
 
@@ -151,23 +113,22 @@ def _measure_load(sides: list[_Side], fee: int, plan: Plan) -> dict[str, Any]:
 
 def measure_transfers(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
-    plan, cases = QUICK if quick else Plan(), []
+    plan = QUICK if quick else Plan()
     with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT) as postgres:
         sides = [_Side(way, postgres, directory) for way in WAYS]
-        with _all_running(sides, 1):
-            versions = {name: value for side in sides for name, value in side.description()["versions"].items()}
+        versions = {}
+        with _all_running(sides):
             for side in sides:
-                side.ask("open_accounts")
-        for processes in PROCESSES:
-            with _all_running(sides, processes):
-                for side in sides:
-                    side.check_balances()  # This also activates every account.
-                    if not all(side.ask("misbehave")):
-                        raise PeerFailed(f"{side.way.title} did not reject an overdraft")
-                    side.peak(0, side.way.callers[1], plan.warm_up_s)
-                for load, fee in FEE_BY_LOAD.items():
-                    cases.append({"processes": processes, "load": load, "ways": _measure_load(sides, fee, plan)})
-        with _all_running(sides, 1):
+                versions |= side.program.description()["versions"]
+                side.program.ask("open_accounts")
+        with _all_running(sides):
+            for side in sides:
+                side.check_balances()  # This also activates every account.
+                if not side.program.ask("misbehave"):
+                    raise PeerFailed(f"{side.way.title} did not reject an overdraft")
+                side.peak(0, side.way.callers[1], plan.warm_up_s)
+            loads = {load: _measure_load(sides, fee, plan) for load, fee in FEE_BY_LOAD.items()}
+        with _all_running(sides):
             for side in sides:
                 side.check_balances()
-        return {"versions": versions, "plan": asdict(plan), "postgres": postgres.settings(), "cases": cases}
+        return {"versions": versions, "plan": asdict(plan), "postgres": postgres.settings(), "loads": loads}

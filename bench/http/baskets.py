@@ -37,6 +37,7 @@ WARM_UP_BASKETS = 2_000
 DATABASES = {"local": None, "standby": 0.0, "standby-2ms": 2.0}
 """The delay of the synchronous standby's acknowledgements in ms, if there is a standby."""
 PUBLISHED_DATABASES = "local", "standby-2ms"
+PUBLISHED_LOADS = "month", "halls", "sold-out", "pools"
 PLAN = Plan(pools=0, loads=tuple(LOADS), rounds=3)
 HEADER = """\
 | database | load | shape | side | answers/s | ratio to SQL | range | slowest, s | failures | CPU, µs | note |
@@ -211,12 +212,12 @@ def measure(
 
 def measure_baskets(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file of ``make compare``. The databases and logs go into ``directory``."""
-    plan = PLAN
-    shapes = SHAPES
+    plan = replace(PLAN, loads=PUBLISHED_LOADS)
+    shapes = {"steady": SHAPES["steady"]}
     if quick:
-        plan = replace(PLAN, rounds=1, trial_s=0.02, lead_in_s=0.05)
-        shapes = dict.fromkeys(SHAPES, Shape(round_s=0.3, idle_s=0))
-    clusters = {"one": Cluster(1, ROOT), "three": Cluster(3, ROOT)}
+        plan = replace(plan, rounds=1, trial_s=0.02, lead_in_s=0.05)
+        shapes = {"steady": Shape(round_s=0.3, idle_s=0)}
+    clusters = {"one": Cluster(1, ROOT)}
     python = interpreter("actorkit")
     print(HEADER)
     results = {name: measure(name, plan, clusters, shapes, python, directory) for name in PUBLISHED_DATABASES}

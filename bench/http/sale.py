@@ -37,7 +37,7 @@ from tests.support.waiting import until
 NODES = 3
 ROUND_TRIP_S = 0.02
 TAKE_OVER_POLL_S = 0.05
-PICTURE = Path(__file__).parents[2] / "docs" / "images" / "sale.svg"
+PICTURE = RESULTS / "sale.svg"
 
 
 class Plan(NamedTuple):

@@ -1,6 +1,5 @@
-"""The benchmark of baskets: its SQL function is correct, each load runs, and the pages name the losses."""
+"""The benchmark of baskets: its SQL function is correct, and each load runs."""
 
-import json
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -13,14 +12,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
-from bench.compare.page import README
 from bench.compare.processes import RunningProgram
 from bench.compare.service.deployments import BasketService
 from examples.capacity_service.answers import ReserveAllAnswer
 from tests.compare.calls import post
-from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.slow
 
@@ -67,30 +63,3 @@ def test_it_prints_a_ratio_for_each_load_and_checks_the_sums() -> None:
     assert list(rates) == ["month", "year", "halls", "sold-out", "pools"]
     assert min(rates.values()) > 0
     assert "The sums are right" in printed
-
-
-def test_the_pages_give_the_baskets_with_and_without_a_standby_and_name_the_losses(tmp_path: Path) -> None:
-    def case(**rates: int) -> dict[str, Any]:
-        rest = {"service_cpu_us": 300, "server_cpu_us": 150, "standby_cpu_us": 50, "slowest_s": 0.25, "retries": 2}
-        sides = {side: {"settings": {}, "rounds": [{"per_second": rate, **rest}]} for side, rate in rates.items()}
-        return {"sides": sides}
-
-    burst = case(sql=100, one=300, three=700)
-    stored = json.loads(RESULTS.read_text())
-    baskets = stored["baskets"] | {"machine": stored["service"]["machine"] | {"release": "0.1.0"}}
-    baskets["databases"] = {
-        "local": {"sold-out": {"steady": case(sql=800, one=400, three=200), "burst": burst}},
-        "standby-2ms": {"sold-out": {"steady": case(sql=200, one=600, three=100), "burst": burst}},
-    }
-
-    first, details = rendered({"service": stored["service"], "baskets": baskets}, tmp_path)
-
-    assert "| a sold-out hall | 800 | 400 | 200 | **0.50** | **0.25** |" in first
-    assert "| a sold-out hall, with a standby | 200 | 600 | 100 | 3.00 | **0.50** |" in first
-    assert "baskets than one node:** a sold-out hall.\n" in first
-    assert "baskets than three nodes:** a sold-out hall; a sold-out hall, with a standby.\n" in first
-    assert "| a sold-out hall | three nodes |  | 700 |  | 7.00 | 0.25 | 4 | 300 + 150 + 50 |" in details
-    readme = (tmp_path / README).read_text()
-    assert "| baskets/s: a sold-out hall | 800 | not measured | 400 | 200 |" in readme
-    assert "| baskets/s: a sold-out hall, with a standby | 200 | not measured | 600 | 100 |" in readme
-    assert "The baskets are from a run of actorkit 0.1.0." in readme

@@ -6,7 +6,6 @@ import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlsplit
@@ -14,18 +13,13 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 
-from bench.compare.__main__ import RESULTS
-from bench.compare.page import METHOD_PAGE, README
 from bench.compare.processes import PeerFailed, RunningProgram, reserved_port
 from bench.compare.service.client import Answer, Client, Owners, granted_in
 from bench.compare.service.deployments import Nodes
 from bench.compare.service.distance import way_to
-from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, requests_of, reservation
-from bench.compare.service.measuring import COSTS, Plan
-from bench.compare.service.sides import SIDES
+from bench.compare.service.loads import POOLS_PER_REGION, Ledger, requests_of, reservation
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
 from tests.compare.calls import post
-from tests.compare.pages import rendered
 
 pytestmark = pytest.mark.thorough
 
@@ -177,56 +171,3 @@ def test_a_hint_is_followed_once_the_owner_has_answered_under_its_token():
     assert not owners.learn(5, 8001, b"HTTP/1.1 200 OK")
     assert owners.port_of(5, 8003) == 8003
     assert owners.port_of(None, 8003) == 8003
-
-
-def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
-    def side(*rates, database_us=200, **settings):
-        figures = {f"{name}_cpu_us": 100 * number for number, name in enumerate(COSTS, 1)}
-        figures |= {"server_cpu_us": database_us, "idle_percent": 3, "at_owner": 0.5, "retries": 1}
-        return {"settings": settings, "rounds": [{"per_second": rate, **figures} for rate in rates]}
-
-    sides = {
-        "sql": side(200, 400, connections=16),
-        "grouped": side(600, 1600, database_us=25, writers=1),
-        "compiled": side(400, 1000, database_us=50),
-        "one": side(300, 800, database_us=50),
-        "three": side(100, 200),
-        "three-hinted": side(200, 400),
-        "grouped-batches": side(1000, 1000, writers=2),
-        "one-batches": side(2000, 2000),
-        "compiled-batches": side(3000, 3000),
-    }
-    loads = {load: {"sides": {name: sides[name] for name in SIDES if SIDES[name].runs(load)}} for load in LOADS}
-    loads["hot"]["sides"]["three"] = side(400, 400)
-    loads["hot"]["sides"]["sql"] = side(200, 400, processes=2)
-    distances = {"loopback": {"round_trip_ms": 2.2, "loads": loads}}
-    stored = json.loads(RESULTS.read_text())["actorkit"]
-    service = stored | {"plan": asdict(Plan()), "distances": distances, "verified": 1234}
-
-    first, text = rendered({"service": service}, tmp_path)
-
-    assert first.partition("\n## ")[2].startswith("The capacity service\n")
-    assert "| actorkit, three nodes | 150 | 400 | 150 | 800 (200) |" in first
-    assert "| actorkit, one node, batches of 16 | 2,000 | 2,000 |  | 800 (200) |" in first
-    assert "| actorkit, one node, compiled | 700 | 700 | 700 | 650 (50) |" in first
-    assert "| actorkit, one node, compiled, batches of 16 | 3,000 | 3,000 |  | 800 (200) |" in first
-    assert "| SQL, one statement each | 300 | 300 (2 processes) | 300 | 800 (200) |" in first
-    assert "| ratio of one node to one statement each | 1.50 | 1.50 | 1.50 |" in first
-    assert "| ratio of one node to group commit | **0.50** | **0.50** | **0.50** |" in first
-    assert "than one node, under some load:** SQL with group commit.\n" in first
-    readme = (tmp_path / README).read_text()
-    assert "| reservations/s, spread over 3,000 pools | 300 | 1,100 | 550 | 150 |" in readme
-    assert "| reservations/s, all in one pool | 300 | 1,100 | 550 | 400 |" in readme
-    assert "(the database's part) | 800 (200) | 625 (25) | 650 (50) | 800 (200) |" in readme
-    assert "| 300 to 800 | 50.0 to 50.0 | 100 + 400 + 300 | 0.4 | 1.50 to 2.00 | 0.50 to 0.50 |" in text
-    assert " | 2.00 (2.00 to 2.00) |\n" in text, "batches are compared with batches"
-    assert " | 3.00 (3.00 to 3.00) |\n" in text
-    assert "faster than one node, compiled" not in text, "that table is about pure Python"
-    assert "an empty query took 2.20 ms" in text
-    lost = "many pools, database on loopback; nine reads per write, database on loopback"
-    assert f"| SQL, one statement each | faster than three nodes ({lost}) |" in text
-    assert "| SQL with group commit | faster than one node (every load), " in text
-    assert "| SQL with group commit, batches of 16 | nothing |" in text
-    method = (tmp_path / METHOD_PAGE).read_text()
-    assert "| `connections=16` / `writers=1` | 3 | 50% / 50% | 2 / 2 / 2 / 2 / 2 / 2 |" in method
-    assert "**the capacity service** has not been measured." in rendered({}, tmp_path)[0]

@@ -42,7 +42,7 @@ async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path,
     assert "**Ray is missing:** it could not be imported" in text
     assert "as long as Ray" not in text
     for file in ("report-figure-3.svg", "report-figure-4.svg"):
-        assert f"(images/{file})" in text
+        assert f"({file})" in text
         assert "actorkit" in ElementTree.parse(tmp_path / "images" / file).getroot().itertext()
 
     # With invented times for Ray, the ratios follow the numbers.

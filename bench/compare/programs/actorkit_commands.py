@@ -49,7 +49,6 @@ async def start(database: str) -> AsyncIterator[Program]:
         yield Program(
             call=lambda key, units: stocks[key].reserve(units),
             keyed_call=lambda key, units, request: stocks[key].reserve.options(idempotency_key=request)(units),
-            spread_call=lambda key, units: system.get(Stock, f"stock-{key}").reserve(units),
             stored=stored,
             rejection=Rejected,
             versions={"actorkit": actorkit.__version__},

@@ -53,12 +53,8 @@ class Program:
     rejection: type[Exception] = SoldOut
     versions: dict[str, str] = field(default_factory=dict)
     """The versions of what is not an installed package."""
-    victim: Callable[[], Awaitable[int]] | None = None
-    """The process to kill, if the peer restarts that process itself."""
     keyed_call: Callable[[int, int, str], Awaitable[object]] | None = None
     """Like ``call``, with an idempotency key. A repeat stores nothing, and returns the first reply."""
-    spread_call: Callable[[int, int], Awaitable[object]] | None = None
-    """Like ``call``, for any number of entities."""
 
 
 class _Connection(asyncio.Protocol):
@@ -107,9 +103,10 @@ class Control:
     async def peak(self, first_key: int, entities: int, keyed: int, callers: int, for_ms: int) -> dict[str, Any]:
         """Each caller calls again after each reply. If ``keyed``, every call has a random idempotency key.
 
-        With 0 entities, every call starts a new run. With more than ``ENTITIES``, every call picks one at random.
+        With 0 entities, every call starts a new run.
         """
-        call, keyed_call, spread_call = self._program.call, self._program.keyed_call, self._program.spread_call
+        call = self._program.call
+        keyed_call = self._program.keyed_call
         running = True
         acknowledged: Counter[int] = Counter()
         new_keys = itertools.count(first_key)
@@ -126,13 +123,10 @@ class Control:
                 await call(key := next(new_keys), 1)
                 acknowledged[key] += 1
 
-        async def random_key() -> None:
-            while running:
-                await spread_call(key := random.randrange(entities), 1)
-                acknowledged[key] += 1
-
         def caller(number: int) -> Awaitable[None]:
-            return random_key() if entities > ENTITIES else same_key(number % entities) if entities else new_key()
+            if entities:
+                return same_key(number % entities)
+            return new_key()
 
         begin_s = time.perf_counter()
         calls = asyncio.gather(*map(caller, range(callers)))
@@ -147,9 +141,6 @@ class Control:
 
     async def stored(self) -> dict[int, int]:
         return await self._program.stored()
-
-    async def victim(self) -> int | None:
-        return None if self._program.victim is None else await self._program.victim()
 
 
 async def listen(program: Program, port: int) -> None:

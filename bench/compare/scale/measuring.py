@@ -24,12 +24,12 @@ from bench.compare.scale.clusters import PacedNodes, in_slow_motion
 class Plan:
     """The sizes of the measurement, and its durations in virtual time."""
 
-    sizes: tuple[int, ...] = (3, 6, 12)
+    sizes: tuple[int, ...] = (3, 6)
     hot_size: int = 3
     """The cluster that also gets the loads on one hot pool."""
     pools_each: int = 500
     callers_each: int = 64
-    rounds: int = 7
+    rounds: int = 5
     lead_in_s: float = 0.3
     """A node adapts its flushes to the load four times a second."""
     round_s: float = 0.5

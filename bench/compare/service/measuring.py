@@ -37,30 +37,29 @@ class Plan:
     trial_s: float = 0.25
     """0 skips the peers' trials. The finalists run again, three times as long."""
     lead_in_s: float = 0.5
-    rounds: int = 5
-    distant_rounds: int = 3
-    """The rounds with a delay before the database."""
+    rounds: int = 3
     round_s: float = ROUND_S
     distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
-    distant_loads: tuple[str, ...] = tuple(LOADS)
     sides: tuple[str, ...] = tuple(SIDES)
     standby_ms: float = 0.0
     """The round trip to a synchronous standby. With 0 there is no standby."""
+
+    def published(self) -> Plan:
+        """Only the rows of ``docs/benchmarks.md``. ``python -m bench.compare.service`` also measures the others."""
+        return replace(self, distances=("loopback",), sides=("sql", "grouped", "one", "compiled", "three"))
 
     def with_standby(self) -> Plan:
         return replace(
             self,
             standby_ms=2.0,
-            rounds=self.distant_rounds,
             distances=("loopback",),
             loads=tuple(STANDBY_LOADS),
             sides=("sql", "grouped", "one"),
         )
 
 
-PUBLISHED = Plan(distant_loads=("many", "hot"))
-QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, distant_rounds=1, round_s=0.3)
+QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, round_s=0.3)
 
 
 class Measurement:
@@ -118,11 +117,6 @@ class Measurement:
 
     def _at_distance(self, name: str) -> dict[str, Any]:
         plan = self._plan
-        rounds = plan.rounds
-        names = list(plan.loads)
-        if DELAYS_MS[name]:
-            rounds = plan.distant_rounds
-            names = [load for load in names if load in plan.distant_loads]
         with way_to(self._postgres.port, DELAYS_MS[name], self._directory) as way:
             round_trip_ms = way.round_trip_ms(self._deployments[0].database)
             with self._running(way):
@@ -131,7 +125,7 @@ class Measurement:
                 self._on_each(self._warm_up)
                 self._on_each(lambda each: each.check_deduplication())
                 self._postgres.settle()
-                loads = {load: self._under_load(load, way, rounds) for load in names}
+                loads = {load: self._under_load(load, way) for load in plan.loads}
                 if name != plan.distances[-1]:  # The last processes are killed, for the check of durability.
                     self._on_each(lambda each: each.stop())
         return {"round_trip_ms": round_trip_ms, "loads": loads}
@@ -140,13 +134,13 @@ class Measurement:
         for _ in range(self._plan.warm_up_each):
             deployment.play(map(reservation, range(self._plan.pools)), follows_hints=True)
 
-    def _under_load(self, load: str, way: Way, rounds: int) -> dict[str, Any]:
+    def _under_load(self, load: str, way: Way) -> dict[str, Any]:
         order = [side for side in self._sides if SIDES[side].runs(load)]
         results = {side: self._tune(side, load) | {"rounds": []} for side in order}
         for side in order:
             self._use(side, results[side]["settings"])
             self._play(side, load, self._plan.lead_in_s)
-        for _ in range(rounds):
+        for _ in range(self._plan.rounds):
             for side in order:
                 self._use(side, results[side]["settings"])
                 results[side]["rounds"].append(self._round(side, load, way, self._plan.round_s))
@@ -238,10 +232,11 @@ def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
 
 def measure_service(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
-    return measure_plan(QUICK if quick else PUBLISHED, interpreter("actorkit"), directory)
+    plan = QUICK if quick else Plan()
+    return measure_plan(plan.published(), interpreter("actorkit"), directory)
 
 
 def measure_standby(directory: Path, *, quick: bool) -> dict[str, Any]:
     """Like ``measure_service``, with a synchronous standby."""
-    plan = QUICK if quick else PUBLISHED
+    plan = QUICK if quick else Plan()
     return measure_plan(plan.with_standby(), interpreter("actorkit"), directory)

@@ -26,8 +26,6 @@ class Side:
     deployment: str
     candidates: tuple[dict[str, int], ...] = ()
     """The settings that a peer tries. Without trials it takes the last."""
-    rivals: tuple[str, ...] = ()
-    """The peers whose rates divide this side's: the single statement, and the group commit with the same requests."""
     follows_hints: bool = False
     batch: int = 1
     """The reservations in one request."""
@@ -44,21 +42,12 @@ class Side:
 SIDES = {
     "sql": Side("SQL, one statement each", "sql", _STATEMENT_SETTINGS),
     "grouped": Side("SQL with group commit", "grouped", _GROUP_COMMIT_SETTINGS),
-    "one": Side("actorkit, one node", "one", rivals=("sql", "grouped")),
-    "compiled": Side("actorkit, one node, compiled", "compiled", rivals=("sql", "grouped")),
-    "three": Side("actorkit, three nodes", "three", rivals=("sql", "grouped")),
-    "three-hinted": Side(
-        "actorkit, three nodes, with the owner hint", "three", rivals=("sql", "grouped"), follows_hints=True
-    ),
+    "one": Side("actorkit, one node", "one"),
+    "compiled": Side("actorkit, one node, compiled", "compiled"),
+    "three": Side("actorkit, three nodes", "three"),
+    "three-hinted": Side("actorkit, three nodes, with the owner hint", "three", follows_hints=True),
     "grouped-batches": Side(
         f"SQL with group commit, batches of {BATCH}", "grouped", _GROUP_COMMIT_SETTINGS, batch=BATCH
     ),
-    "one-batches": Side(
-        f"actorkit, one node, batches of {BATCH}", "one", rivals=("sql", "grouped-batches"), batch=BATCH
-    ),
-    "compiled-batches": Side(
-        f"actorkit, one node, compiled, batches of {BATCH}", "compiled", rivals=("sql", "grouped-batches"), batch=BATCH
-    ),
+    "one-batches": Side(f"actorkit, one node, batches of {BATCH}", "one", batch=BATCH),
 }
-PURE_SIDES = tuple(name for name, side in SIDES.items() if not side.is_compiled)
-"""The sides that need no C compiler."""

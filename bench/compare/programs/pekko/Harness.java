@@ -155,7 +155,6 @@ public class Harness {
         }
         case "repeat" -> repeat();
         case "stored" -> stored(url);
-        case "victim" -> "null";
         default -> throw new IllegalArgumentException("unknown request");
       });
     }

@@ -1,0 +1,180 @@
+"""Turns the results into Markdown tables. Every figure comes from the results, and no cell assumes an outcome."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from statistics import median
+from typing import Any
+
+from bench.compare.peers import BY_NAME, COMPILED, PEERS
+from bench.compare.service.loads import LOADS, STANDBY_LOADS
+from bench.compare.service.sides import SIDES
+from bench.compare.transfers import WAYS
+
+Result = dict[str, Any]
+Results = dict[str, Result]
+"""By part of ``make compare``."""
+
+BASKETS = {
+    "month": "a stay in one of 99 hotels, in slots",
+    "halls": "a ticket and a seat in one of 6 halls, in slots",
+    "sold-out": "the same in a sold-out hall",
+    "pools": "a ticket and a seat as two pools, in one hall",
+}
+DATABASES = {"local": "", "standby-2ms": ", with a standby"}
+COMMAND_LOADS = {
+    "many_keyed": "1,000 entities",
+    "one_keyed": "one entity",
+    "callers_64": "64 callers",
+    "callers_1": "one caller",
+}
+ROUTINGS = {"any": "requests to any node", "owner": "requests to the owner", "separate": "separate nodes"}
+TRANSFER_LOADS = {"uniform": "uniform accounts", "fee": "with a fee to one account"}
+
+
+def number(value: float) -> str:
+    """Three significant digits below 100, and whole numbers above."""
+    if value >= 99.95:
+        return f"{value:,.0f}"
+    if value >= 1:
+        return f"{value:#.3g}"
+    return f"{value:.2f}"
+
+
+def ratio(dividends: list[float], divisors: list[float]) -> str:
+    """The median of the rounds' ratios, and their range. The median is bold if it is below one."""
+    ratios = [dividend / divisor for dividend, divisor in zip(dividends, divisors, strict=True)]
+    text = number(median(ratios))
+    if median(ratios) < 1:
+        text = f"**{text}**"
+    return f"{text} ({number(min(ratios))} to {number(max(ratios))})"
+
+
+def _table(head: list[str], rows: Iterable[list[str]]) -> str:
+    rule = ["---"] + ["---:"] * (len(head) - 1)
+    return "\n".join(f"| {' | '.join(row)} |" for row in (head, rule, *rows))
+
+
+def _rounds(side: Result, name: str = "per_second") -> list[float]:
+    return [each[name] for each in side["rounds"]]
+
+
+def _rate(side: Result) -> str:
+    return number(median(_rounds(side)))
+
+
+def _cpu(side: Result) -> str:
+    service_us = median(_rounds(side, "service_cpu_us"))
+    server_us = median(_rounds(side, "server_cpu_us"))
+    return f"{service_us:,.0f} + {server_us:,.0f}"
+
+
+def _service_loads(result: Result) -> dict[str, Result]:
+    """The sides under each load."""
+    return {load: case["sides"] for load, case in result["distances"]["loopback"]["loads"].items()}
+
+
+def _basket_sides(result: Result, database: str, load: str) -> Result:
+    sides: Result = result["databases"][database][load]["steady"]["sides"]
+    return sides
+
+
+def service(result: Result) -> str:
+    """The capacity service, with a standby or without."""
+    loads = _service_loads(result)
+    rows = []
+    for side in loads["many"]:
+        rates = [_rate(sides[side]) for sides in loads.values()]
+        rows.append([SIDES[side].title, *rates, _cpu(loads["many"][side])])
+    for peer, title in (("sql", "one statement each"), ("grouped", "group commit")):
+        ratios = [ratio(_rounds(sides["one"]), _rounds(sides[peer])) for sides in loads.values()]
+        rows.append([f"one node ÷ {title}", *ratios, ""])
+    titles = LOADS | STANDBY_LOADS
+    return _table(["requests/s", *(titles[load] for load in loads), "CPU µs, service + database"], rows)
+
+
+def baskets(result: Result) -> str:
+    rows = []
+    for database, loads in result["databases"].items():
+        for load in loads:
+            sides = _basket_sides(result, database, load)
+            gain = ratio(_rounds(sides["one"]), _rounds(sides["sql"]))
+            rows.append([BASKETS[load] + DATABASES[database], _rate(sides["sql"]), _rate(sides["one"]), gain])
+    return _table(["baskets/s", "one SQL function", "actorkit, one node", "actorkit ÷ SQL"], rows)
+
+
+def scale(result: Result) -> str:
+    """Virtual cores have colder caches than real ones, so the table has only multiples and no rates."""
+    rows = []
+    for cluster in result["clusters"]:
+        sides = cluster["sides"]
+        alone = [together / cluster["nodes"] for together in _rounds(sides["one"])]
+        gains = [ratio(_rounds(sides[side]), alone) for side in ROUTINGS]
+        rows.append([f"{cluster['nodes']} nodes ÷ one node", *gains])
+        if "hot-owner" in sides:
+            gain = ratio(_rounds(sides["hot-owner"]), _rounds(sides["hot-any"]))
+            rows.append([f"one hot pool on {cluster['nodes']} nodes ÷ requests to any node", "", gain, ""])
+    return _table(["reservations/s", *ROUTINGS.values()], rows)
+
+
+def commands(ours: Result, pekko: Result, sql: Result) -> str:
+    def rates(result: Result, side: str) -> list[str]:
+        return [number(median(result["peak"][load][side])) for load in COMMAND_LOADS]
+
+    rows = [["actorkit", *rates(ours, "own")]]
+    if "compiled" in ours["peak"]["many_keyed"]:
+        rows.append([COMPILED.title, *rates(ours, "compiled")])
+    for name, result in (("pekko", pekko), ("one-statement", sql)):
+        title = BY_NAME[name].title
+        loads = [result["peak"][load] for load in COMMAND_LOADS]
+        rows.append([title, *rates(result, "own")])
+        rows.append([f"actorkit ÷ {title}", *(ratio(sides["baseline"], sides["own"]) for sides in loads)])
+    return _table(["commands/s", *COMMAND_LOADS.values()], rows)
+
+
+def workflows(dbos: Result) -> str:
+    sides = dbos["peak"]["many"]
+    rates = [number(median(sides[side])) for side in ("own", "baseline")]
+    row = ["workflows/s", *rates, ratio(sides["baseline"], sides["own"])]
+    return _table(["", "DBOS", "actorkit", "actorkit ÷ DBOS"], [row])
+
+
+def transfers(result: Result) -> str:
+    loads = [result["loads"][load] for load in TRANSFER_LOADS]
+    rows = [[way.title, *(_rate(ways[way.name]) for ways in loads)] for way in WAYS]
+    ratios = [ratio(_rounds(ways["transactions"]), _rounds(ways["row-locks"])) for ways in loads]
+    rows.append(["transactions ÷ SQL", *ratios])
+    return _table(["transfers/s", *TRANSFER_LOADS.values()], rows)
+
+
+def recovery(*results: Result) -> str:
+    """Takes the results of all ``PEERS``, in their order."""
+    cells = []
+    for result in results:
+        times_s = [outage["resumed_s"] for outage in result["outages"]]
+        if None in times_s:
+            cells.append("did not resume")
+        else:
+            cells.append(number(median(times_s)))
+    return _table(["", *(peer.title for peer in PEERS)], [["serves again after, s", *cells]])
+
+
+def readme(without_standby: Result, with_standby: Result, orders: Result) -> str:
+    def cases() -> Iterator[tuple[str, Result]]:
+        loads = _service_loads(without_standby)
+        yield f"reservations in {without_standby['plan']['pools']:,} pools", loads["many"]
+        yield "reservations in one pool", loads["hot"]
+        yield "nine reads for each reservation", loads["reads"]
+        loads = _service_loads(with_standby)
+        yield "reservations in one pool, with a standby", loads["hot"]
+        yield "only four callers, with a standby", loads["four"]
+        yield "orders of 1 to 7 nights, in slots", _basket_sides(orders, "local", "month")
+        yield "orders of a ticket and a seat, in slots", _basket_sides(orders, "local", "halls")
+        yield "the same, with a standby", _basket_sides(orders, "standby-2ms", "halls")
+
+    columns = "sql", "grouped", "one"
+    rows = []
+    for title, sides in cases():
+        rates = {name: _rate(side) for name, side in sides.items()}
+        rows.append([title, *(rates.get(name, "not measured") for name in columns)])
+    return _table(["requests/s", *(SIDES[name].title for name in columns)], rows)
