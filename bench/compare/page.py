@@ -21,16 +21,17 @@ REPORT_PAGE = "bench/report/README.md"
 END = "<!-- End of the generated figures. -->"
 BUSY_MAX_PERCENT = 20
 _BLOCK = re.compile(rf"(<!-- `make compare` generates the figures of (\w+)\. -->).*?{re.escape(END)}", re.DOTALL)
-_ORIGIN = "with actorkit {release} (commit {commit}), on {cores} cores of {processor}"
 
 
 def _listed(phrases: Iterable[str]) -> str:
-    return ", and ".join(dict.fromkeys(phrases))
+    return " and ".join(dict.fromkeys(phrases))
 
 
 def _origin(parts: list[Result]) -> str:
     machines = [part["machine"] for part in parts]
-    text = f"Measured {_listed(_ORIGIN.format_map(machine) for machine in machines)}."
+    releases = _listed("{release} (commit {commit})".format_map(machine) for machine in machines)
+    hardware = _listed("{cores} cores of {processor}".format_map(machine) for machine in machines)
+    text = f"Measured with actorkit {releases}, on {hardware}."
     if any(machine["busy_percent"] > BUSY_MAX_PERCENT for machine in machines):
         text += " **Other work was using the machine** when the measurement began."
     return text
@@ -44,7 +45,7 @@ def _setup(results: Results) -> str:
     versions = {f"PostgreSQL {part['postgres']['server_version']}" for part in parts}
     for part in parts:
         versions |= {f"{name} {version}" for name, version in part["versions"].items() if name != "actorkit"}
-    systems = _listed("{system} on {file_system}, with {memory_gib} GiB".format_map(part["machine"]) for part in parts)
+    systems = _listed("{system} ({file_system}, {memory_gib} GiB)".format_map(part["machine"]) for part in parts)
     syncs_ms = [part["machine"]["sync_ms"] for part in parts]
     return (
         f"The machine ran {systems}. A disk sync took {min(syncs_ms):.2f} to {max(syncs_ms):.2f} ms.\n"

@@ -60,8 +60,7 @@ def test_a_table_names_each_release_once_and_reports_a_busy_machine(results: Any
     assert "Other work" not in block("readme", results)
 
     results["standby"]["machine"] = machine | {"release": "0.2.0", "busy_percent": 90}
-    assert "actorkit 0.1.0" in block("readme", results)
-    assert "actorkit 0.2.0" in block("readme", results)
+    assert "actorkit 0.1.0 (commit abc) and 0.2.0 (commit abc)" in block("readme", results)
     assert "Other work" in block("readme", results)
 
 
