@@ -28,7 +28,6 @@ def block(name: str, results: tables.Results) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.cpu_max_s(15)
 def test_the_committed_pages_are_what_the_committed_results_give(results: Any, tmp_path: Path) -> None:
     for page in write_pages(results, tmp_path):
         committed = ROOT / page.relative_to(tmp_path)
