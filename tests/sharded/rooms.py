@@ -9,7 +9,6 @@ from typing import Annotated
 from msgspec import Meta
 
 from actorkit import ShardedActor, State, command, field, query
-from actorkit._node.admin.entities import find_entities
 from tests.sharded.actors import IDLE_S, hooks
 
 tokens = count()
@@ -69,7 +68,3 @@ class Room(ShardedActor[Guests], idle=timedelta(seconds=IDLE_S)):
 async def after_a_restart(room):
     await asyncio.sleep(IDLE_S + 1)
     return await room.read()
-
-
-async def stored_ids(system):
-    return [row.id for row in await find_entities(system.store, "Room.state", limit=100)]

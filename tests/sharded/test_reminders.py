@@ -18,7 +18,8 @@ from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, hooks
 from tests.sharded.clusters import NODES
-from tests.sharded.rooms import Guests, Room, stored_ids
+from tests.sharded.rooms import Guests, Room
+from tests.sharded.stored_rooms import stored_ids
 from tests.support.tiers import slow_after
 
 SOON = timedelta(seconds=1)

@@ -25,7 +25,8 @@ from actorkit.sharded.settings import ShardedSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, forever, hooks
 from tests.sharded.clusters import NODES
-from tests.sharded.rooms import Guests, Room, after_a_restart, stored_ids
+from tests.sharded.rooms import Guests, Room, after_a_restart
+from tests.sharded.stored_rooms import stored_ids
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
 

@@ -10,7 +10,8 @@ from structlog.testing import capture_logs
 from actorkit.actor.supervision import Directive
 from actorkit.errors import ActorFailed, Rejected, Unavailable
 from tests.sharded.actors import IDLE_S, hooks
-from tests.sharded.rooms import Room, after_a_restart, stored_ids
+from tests.sharded.rooms import Room, after_a_restart
+from tests.sharded.stored_rooms import stored_ids
 
 
 def set_title(value):
