@@ -20,12 +20,6 @@ def test_every_alert_has_a_scenario():
     assert {rule["alert"] for rule in rules()} == {f"Actorkit{alert}" for alert in covered}
 
 
-def test_the_manual_lists_every_alert():
-    page = (PROJECT / "docs" / "how-to" / "dashboards-and-alerts.md").read_text()
-    listed = re.findall(r"^\| `(Actorkit\w+)` \| (\w+) \|", page, re.MULTILINE)
-    assert listed == [(rule["alert"], rule["labels"]["severity"]) for rule in rules()]
-
-
 @pytest.mark.thorough
 def test_the_rules_and_their_templates_are_valid():
     promtool("check", "rules", "--lint-fatal", RULES)

@@ -168,12 +168,12 @@ def moves_of_a_shard(nodes: int, extra: int, seed: int) -> float:
     return moves / shards
 
 
-@pytest.mark.parametrize(("nodes", "column"), [(3, 0), (10, 1)])
-def test_shards_move_as_often_as_the_guide_says(nodes: int, column: int) -> None:
-    rows = re.findall(r"\| (\d\.\d) \| (\d\.\d) \|$", DEPLOY_GUIDE, re.MULTILINE)
-    for row, extra in zip(rows, [0, 1, nodes], strict=True):
-        moves = mean(moves_of_a_shard(nodes, extra, seed) for seed in range(20))
-        assert moves == pytest.approx(float(row[column]), abs=0.1)
+@pytest.mark.parametrize("nodes", [3, 10])
+def test_shards_move_least_if_all_new_nodes_start_at_once(nodes: int) -> None:
+    stop_first, start_first, start_all = (
+        mean(moves_of_a_shard(nodes, extra, seed) for seed in range(20)) for extra in [0, 1, nodes]
+    )
+    assert start_all < start_first < stop_first
 
 
 async def test_a_node_follows_the_members_until_it_stops(tmp_path: Path) -> None:

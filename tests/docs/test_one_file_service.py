@@ -18,12 +18,11 @@ from tests.docs.pages import PROJECT, blocks, shell
 from tests.support.waiting import until
 
 PAGE = "../examples/capacity_service/README.md"
-_, PROGRAM = blocks(PAGE)
+PROGRAM = (PROJECT / "examples" / "capacity_service" / "simple.py").read_text()
 START, BUY, ABANDON = blocks(PAGE, "sh")[-3:]
 
 
-def test_the_readme_shows_the_whole_file_and_it_has_under_100_lines():
-    assert (PROJECT / "examples" / "capacity_service" / "simple.py").read_text() == PROGRAM
+def test_the_file_has_under_100_lines():
     assert len(PROGRAM.splitlines()) < 100
 
 

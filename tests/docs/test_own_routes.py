@@ -24,9 +24,9 @@ from tests.support.programs import required
 from tests.support.waiting import PATIENCE_S, block_until
 from tests.support.wheels import build_wheel, install, install_wheel
 
-PAGE = "how-to/own-routes.md"
+PAGE = "how-to/web-frameworks.md"
 STARTER = PROJECT / "examples/starter"
-_, *STEPS, STOP, _, CHECK = blocks(PAGE, "sh")
+_, *STEPS, STOP, _, CHECK, _ = blocks(PAGE, "sh")
 *ANSWERS, VALID = blocks(PAGE, "text")
 
 

@@ -30,7 +30,7 @@ PAGES = [PROJECT / "README.md", *PROJECT.glob("examples/*/README.md"), *DOCS.rgl
 CURRENT = {
     page: page.read_text().partition(reference.MARK)[0] for page in PAGES if not page.name.startswith("upgrade-")
 }
-"""The text that is written by hand. The upgrade guides are left out, because they name what was removed."""
+"""The text that is written by hand. The upgrade guide is left out, because it names what was removed."""
 GUIDES = [
     text for page, text in CURRENT.items() if page.parent.name not in ("reference", "explanation", "contributing")
 ]

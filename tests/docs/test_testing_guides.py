@@ -13,7 +13,6 @@ pytestmark = pytest.mark.slow
 
 PAGES = (
     "how-to/testing.md",
-    "how-to/test-on-virtual-time.md",
     "how-to/test-a-workflow.md",
     "how-to/test-a-cluster.md",
     "reference/testing.md",

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-TICKETS, WITH_COOKIE, WITH_AIOHTTP, SCRIPT = blocks("how-to/web-frameworks.md")
+*_, TICKETS, WITH_COOKIE, WITH_AIOHTTP, SCRIPT = blocks("how-to/web-frameworks.md")
 
 
 @asynccontextmanager

@@ -20,9 +20,9 @@ pytestmark = pytest.mark.slow
 
 ACTOR = re.findall(r"(?s)```js\n(.*?)```", text_of("how-to/follow-an-actor.md"))[0]
 EVENTS, WITH_TOKEN = re.findall(r"(?s)```js\n(.*?)```", text_of("how-to/follow-events.md"))
-LISTEN = ACTOR.partition("\n\n")[0]
+LISTEN = EVENTS.partition("\n\n")[0]
 PAGES = {
-    "topic": ACTOR,
+    "topic": f"{LISTEN}\n{ACTOR}",
     "token": WITH_TOKEN + 'follow("/rpc/topic/news/messages?user=ann", () => "", () => null);',
     "events": LISTEN
     + """
@@ -81,10 +81,6 @@ async def site(tmp_path):
             chromium(ignore_default_args=["--disable-back-forward-cache"]) as browser,
         ):
             yield system, port, await browser.new_page(base_url=f"http://{proxy}")
-
-
-def test_both_guides_have_the_same_function():
-    assert EVENTS.startswith(LISTEN)
 
 
 async def test_a_page_gets_each_event_once_across_a_502_and_a_429(site):

@@ -81,7 +81,7 @@ async def test_each_difference_from_the_plain_server_is_in_the_guide(factory, tm
     assert node.pop("ending a fork") == (200, str(-signal.SIGTERM))
     assert node["rounding that was set at import"] == (200, '"0.13"')
     assert node["middleware after a bug in a command"] == (200, '"HandlerFailed"')
-    guide = (PROJECT / "docs/how-to/own-routes.md").read_text()
+    guide = (PROJECT / "docs/how-to/web-frameworks.md").read_text()
     for name, result in node.items():
         if result != plain[name]:
             expected, row = DIFFERENCES[name]
