@@ -242,7 +242,7 @@ class StepFailed(Rejected, code="actorkit.step-failed"):
     error_type: str = ""
     """The class name of the last attempt's error, such as `"TimeoutError"`.
 
-    It is empty if the step's process died instead, or if release 0.2.0 or older stored the failure.
+    It is empty if the step's process died instead, or if the stored failure has no type.
     """
     rolled_back: bool = False
     """True if the step has a transaction of `actorkit.sql`. It has then had no effect, and is not compensated."""

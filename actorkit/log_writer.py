@@ -20,11 +20,7 @@ _AT_EXIT_S: Final = 1.0
 
 
 class LogWriter:
-    """A file-like object that writes log lines on a thread, so that `write` never blocks or raises.
-
-    Args:
-        stream: The stream that receives the lines.
-    """
+    """A file-like object that writes log lines on a thread, so that `write` never blocks or raises."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream

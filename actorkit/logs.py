@@ -86,9 +86,6 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
         json: Write one JSON object per line, instead of columns for people.
         level: The lowest level to write, as a number or name from `logging`.
         stream: The destination. Defaults to stderr.
-
-    Raises:
-        ValueError: The level is unknown.
     """
     import structlog
 

@@ -72,9 +72,6 @@ def instrument(
             then decides. Asking it costs as much as a command, so sample here if most calls have no trace.
         link_after_s: Work that begins this long after its cause starts a new trace, with a link to the old one. A
             reminder always does.
-
-    Raises:
-        ConfigurationError: ``root_ratio`` is not between 0 and 1, or ``link_after_s`` is negative.
     """
     if not 0 <= root_ratio <= 1:
         raise ConfigurationError(f"root_ratio must be between 0 and 1, not {root_ratio}.")

@@ -74,11 +74,8 @@ class Problem(Exception):
         """Creates a problem.
 
         Args:
-            status: The HTTP status.
             name: A stable name for programs, such as `sold-out`.
-            detail: An explanation for people.
             retryable: Whether the client may send the same request again.
-            headers: Response headers, such as `Retry-After`.
             members: Additional members of the JSON body, such as `instance`. One that every problem has, such as
                 `status`, is moved into `details`.
         """
@@ -95,7 +92,6 @@ class Problem(Exception):
         """Converts the error of a call to a problem.
 
         Args:
-            error: The exception to convert.
             statuses: HTTP statuses for your own rejections, by `code`. The default status is 409.
             keyed: Whether the request has an idempotency key, which makes it safe to retry after `OutcomeUnknown`.
 

@@ -40,12 +40,6 @@ def run(main: Coroutine[Any, Any, R]) -> R:
 
     The loop is uvloop where that is available. While `main` runs, the garbage collector is tuned with `tune_gc`.
     The soft limit of open files is raised to 65,536, or to the hard limit if that is lower.
-
-    Args:
-        main: The program's main coroutine.
-
-    Returns:
-        The result of `main`.
     """
     raise_files_max()
     _watch_forks()

@@ -49,12 +49,8 @@ async def with_retries(call: Coroutine[Any, Any, R]) -> R:
         call: The call of a command, a query, `atomically` or a run's `start`, not awaited. Its deadline applies to each
             attempt.
 
-    Returns:
-        The reply.
-
     Raises:
         CallError: The last attempt's error. It is `OutcomeUnknown` if any attempt may have taken effect.
-        TypeError: The argument is no such call.
     """
     return cast("R", await _repeated(_used_up(call, "with_retries"), _ATTEMPTS, has_budget=True))
 
@@ -81,7 +77,6 @@ async def call_many(
         TypeError: An item is no such call, or a command has no key. The outcomes of all earlier calls come first, as
             they do before an error of the iterator itself.
         CallError: A call has got no answer in all its attempts. Run the program again.
-        ValueError: `in_flight_max` is less than 1.
     """
     batch = Batch(in_flight_max)
     if not isinstance(calls, AsyncIterable):

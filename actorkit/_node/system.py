@@ -110,8 +110,6 @@ class ActorSystem:
         async with ActorSystem(journal="sqlite:///pools.db") as system:
             reservation = await system.get(Pool, "gpu-a100").reserve(3)
 
-    Nodes authenticate each other with a secret that is stored in the journal.
-
     Args:
         journal: A URL (`sqlite:///relative.db`, `postgresql://host/database`, `memory://`) or a store object. Defaults
             to `memory://`, unless the environment variable `ACTORKIT_JOURNAL` is set: then you must give one.
@@ -119,8 +117,7 @@ class ActorSystem:
         shards: The number of shards of a new journal, 256 by default. It cannot be changed later. For an existing
             journal it is only checked.
         entities: Entity classes whose published values must be available from the start. Needed only for a class that
-            is defined after the start, or that shares its name with another. Subclasses of `ShardedActor` may be
-            listed too.
+            is defined after the start, or that shares its name with another. Sharded actors may be listed too.
         dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
         schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. A schedule
             runs while a node declares it, and changes once the nodes that declare it agree. `{}` removes the schedules
@@ -136,23 +133,17 @@ class ActorSystem:
         advertise: The `host:port` that other nodes use to reach this one, if it differs from `listen`. A host alone
             gets the port on which this node listens.
         tls: TLS contexts that encrypt the traffic between nodes. See `actorkit.remoting.mutual_tls`.
-        labels: Facts about this node that other nodes see in `Member`, such as its HTTP address. They are read when the
-            system starts.
+        labels: Facts that other nodes see in `Member`, such as an HTTP address. They are read at the start.
         operations: The `host:port` of the HTTP server for health checks, metrics and inspection, such as
             `127.0.0.1:9180`. Defaults to the environment variable `ACTORKIT_OPERATIONS`. If that is unset, or the value
             is empty, there is no server. If the port is taken, a free one is used and advertised.
         console: Whether the operations port serves the web console at `/console`: `"on"`, `"read-only"` or `"off"`.
-            Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`. If standard output is a
-            terminal, the node prints a link there that signs you in.
-        settings: Limits and timeouts.
+            Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`.
         clock: Replaces the system clock, for tests.
         randomness: Replaces the random source, for tests.
         transport: Replaces the network transport between nodes.
         on_fatal: Called when the store has failed in a way that the process must not survive. The default exits the
             process with status 70.
-
-    Raises:
-        ConfigurationError: The journal URL is missing or invalid, or a schedule or a task is invalid.
     """
 
     def __init__(
@@ -374,7 +365,7 @@ class ActorSystem:
         return console_of(self, activity, read_only=self._console == "read-only").handle
 
     async def stop(self) -> None:
-        """Stop the node. `async with` calls this for you.
+        """Stop the node. `async with` calls this.
 
         It ends the cluster tasks, waits up to `WorkflowSettings.stop_timeout_s` for running steps, and stores their
         results. Then it stops the plain actors, hands off the shards, finishes the calls in progress and closes the
@@ -426,9 +417,8 @@ class ActorSystem:
         """Hand off all shards to the other nodes, in preparation for `stop`.
 
         The node stops being `ready` at once, and keeps forwarding calls. This method returns when the node owns no
-        shards or no other node can take them. Running steps get `WorkflowSettings.stop_timeout_s` to finish. The next
-        owners get `ShardingSettings.handoff_warm_up_s` to load large entities, and the hand-off then takes at most
-        `ShardingSettings.drain_timeout_s`.
+        shards or no other node can take them. The next owners get `ShardingSettings.handoff_warm_up_s` to load large
+        entities, and the hand-off then takes at most `ShardingSettings.drain_timeout_s`.
 
         Args:
             after_s: Seconds to wait before the hand-off, so that load balancers notice that the node is not ready.
@@ -447,23 +437,12 @@ class ActorSystem:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The nodes of the cluster as this node sees them, sorted by name.
-
-        Raises:
-            ConfigurationError: The system has not been started.
-        """
+        """The nodes of the cluster as this node sees them, sorted by name."""
         self._check_started()
         return self.clustering.cluster.members
 
     def follow_members(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Follow the cluster's membership until the system stops.
-
-        Yields:
-            The current members, and then the members after each change. A slow reader skips to the newest value.
-
-        Raises:
-            ConfigurationError: The system has not been started.
-        """
+        """Yield the `members` now and after each change, until the system stops. A slow reader skips to the newest."""
         self._check_here()
         return self.clustering.cluster.follow()
 
@@ -529,12 +508,8 @@ class ActorSystem:
 
         Args:
             cls: An entity class, a subclass of `ShardedActor`, a function marked with `@workflow`, or a `@step` to run
-                as a background job.
+                as a background job. The last two give a `RunReference`.
             id: The id of the entity, actor or run, 1 to 256 characters.
-
-        Returns:
-            For a class, a reference that is typed as the class and has its commands and queries. For a workflow or
-            a job, a `RunReference`.
 
         Raises:
             InvalidId: The id is empty, too long or not a string.
@@ -555,9 +530,6 @@ class ActorSystem:
         """Return the node that owns an entity, as in `Member.node`, or `None` if this node knows of no owner.
 
         This does no I/O. The result is only a hint for routing requests, because a shard can move at any time.
-
-        Raises:
-            InvalidId: The id is empty, too long or not a string.
         """
         self._check_started()
         return self.region.owner_of(PersistenceId.checked(addressable_type_of(cls).name, id))
@@ -567,9 +539,8 @@ class ActorSystem:
     ) -> float:
         """Wait until this node has time for a new request. Call it first in a server's route, but not in health checks.
 
-        It returns at once unless the node is busy. Calls to entities wait in the same way by themselves, and `Api` and
-        `actorkit node` do this for their routes. Your own server needs it so that an overloaded node spends little on
-        requests that it refuses.
+        It returns at once unless the node is busy. Calls to entities, `Api` and the routes of `actorkit node` do this
+        by themselves.
 
         Args:
             deadline_s: How long the client waits for the answer. Defaults to `PersistenceSettings.deadline_default_s`.
@@ -583,7 +554,6 @@ class ActorSystem:
         Raises:
             Overloaded: Requests arrive faster than the node finishes them. Answer with status 429.
             Unavailable: The client has hung up, or the node has stopped.
-            ValueError: `weight` is out of range.
         """
         if not isinstance(weight, int) or not 1 <= weight <= 10_000:
             raise ValueError(f"weight must be a whole number from 1 to 10,000, not {weight!r}. Limit the batch's size.")
@@ -638,19 +608,10 @@ class ActorSystem:
     ) -> T | None:
         """Run `function(tx, *args)` as one transaction, which reads entities and then changes them.
 
-        ::
-
-            async def checkout(tx: Transaction, id: str) -> int:
-                total = await tx.get(Order, id).total()
-                tx.add(tx.get(Order, id).close(), tx.get(Wallet, "ann").charge(total))
-                return total
-
         The added calls take effect together, and only if each query that the function has awaited still has the same
         reply. Otherwise the function runs again, so it must have no effects of its own.
 
         Args:
-            function: An async function whose first parameter is a `Transaction`.
-            *args: Its other arguments.
             idempotency_key: Makes a retry return the first result or rejection, even if the function would now read
                 other values. It is scoped to the anchor. The function then needs type annotations, as a command does.
             anchor: With a key, the entity that stores the result. A retry must name the same one.
@@ -688,20 +649,13 @@ class ActorSystem:
         The listing reads the journal and activates no run. It is newest first.
 
         Args:
-            workflow: Only runs of this function marked with `@workflow`, or of this `job` of a step.
+            workflow: A workflow, or the `job` of a step.
             attributes: Only runs that have all of these attributes, with exactly these values.
             parent: Only the children of this run, given as a reference or as `workflow/id`.
             fork_of: Only the forks of this run, given in the same way.
-            phase: Only runs in this phase, or in one of these phases.
             step: Only runs that are at this step, such as `Wallet.hold`.
-            started_after: Only runs that started after this time.
-            started_before: Only runs that started before this time.
-
-        Returns:
-            A listing to iterate over with `async for`, or to read in pages with its `page` method.
 
         Raises:
-            TypeError: `workflow` is not a workflow, or a filter has the wrong type.
             ValueError: A phase is unknown, a time has no time zone, or an attribute or a run's name is invalid.
         """
         from actorkit._node.admin.runs import checked_filter
@@ -729,11 +683,7 @@ class ActorSystem:
 
         Args:
             run: A reference to the run, or its `workflow/id`.
-            offset: The number of steps to skip.
-            limit: The maximum number of steps, from 1 to 10,000.
-
-        Raises:
-            ValueError: `run` is not the name of a run, or a number is out of range.
+            limit: The most steps to list, from 1 to 10,000.
         """
         from actorkit._node.admin.run_steps import list_steps
 
@@ -743,14 +693,12 @@ class ActorSystem:
     async def pause(
         self, workflow: Workflow[..., Any], reason: str = "", *, idempotency_key: str | None = None
     ) -> None:
-        """Pause all runs of a workflow, including those that start later. To pause one, use `RunReference.pause`.
+        """Pause all runs of a workflow or `job`, also those that start later. To pause one, use `RunReference.pause`.
 
         The call returns once no node starts an attempt for this workflow. Attempts in flight finish and are stored.
 
         Args:
-            workflow: A function marked with `@workflow`, or the `job` of a step.
             reason: Shown in the status of the runs.
-            idempotency_key: Makes a repeated call take effect once.
 
         Raises:
             CallError: The pause could not be confirmed. It is safe to repeat the call.
@@ -759,12 +707,7 @@ class ActorSystem:
         await self.runner.pauses.change(name_of(workflow), reason or "", idempotency_key)
 
     async def resume(self, workflow: Workflow[..., Any], *, idempotency_key: str | None = None) -> None:
-        """End the pause of a workflow. Runs that were paused one by one, and held runs, need `RunReference.resume`.
-
-        Args:
-            workflow: A function marked with `@workflow`, or the `job` of a step.
-            idempotency_key: Makes a repeated call take effect once.
-        """
+        """End the pause of a workflow. Runs that were paused one by one, and held runs, need `RunReference.resume`."""
         self._check_here()
         await self.runner.pauses.change(name_of(workflow), None, idempotency_key)
 
@@ -779,13 +722,8 @@ class ActorSystem:
         """Return a past state of an entity. This reads the journal and does not affect the live entity.
 
         Args:
-            cls: The entity class.
-            id: The entity's id.
             version: Return the state after the event with this number.
             time_us: Return the state after the last event at or before this time, in microseconds since 1970 UTC.
-
-        Returns:
-            The state, with the version and time of its last event.
 
         Raises:
             ValueError: Both or neither of `version` and `time_us` were given.
@@ -819,19 +757,17 @@ class ActorSystem:
     ) -> AsyncGenerator[EventEnvelope[E], None]:
         """Follow one entity: yield its stored events, then each new one as soon as it is committed.
 
-        It works on any node, does not activate the entity, and continues through fail-overs and outages of the
-        journal. The iteration ends when this system stops.
+        It works on any node, does not activate the entity, and continues through fail-overs and outages of the journal.
+        The iteration ends when this system stops. Only `ConfigurationError` is raised before it begins.
 
         Args:
-            cls: The entity's class.
-            id: The entity's id. The entity need not have events yet.
             after: The last version that the reader has seen. 0 starts with the first event.
 
         Raises:
             ConfigurationError: The class is a `StateActor`, which keeps no past.
-            VersionNotReached: From the iteration, if the entity has not reached version `after`.
-            EventError: From the iteration, if this program cannot read an event.
-            Overloaded: From the iteration, if this node follows `ShardingSettings.followed_max_entities` already.
+            VersionNotReached: The entity has not reached version `after`.
+            EventError: This program cannot read an event.
+            Overloaded: This node follows `ShardingSettings.followed_max_entities` already.
         """
         self._check_here()
         if not isinstance(after, int) or not 0 <= after < 2**63:
@@ -845,15 +781,11 @@ class ActorSystem:
 
         The view is complete when the system is `ready`. An earlier read that may lack entries raises `Unavailable`.
 
-        Args:
-            published: A method marked with `@published`, accessed through its class. Or a `Presence`.
-
         Returns:
             The published values of all entities of that class, by entity id. Each subclass has a view of its own. For
             a presence, the entries of all nodes by key; `View.incomplete` tells whether they have arrived.
 
         Raises:
-            DeclarationError: The argument is not a published method of an entity class.
             ConfigurationError: The class was defined after the start or shares its name with another, and is not in
                 `entities`.
         """
@@ -933,9 +865,6 @@ class ActorSystem:
             factory: Creates the actor, at the start and at each restart. An `Actor` subclass without arguments will do.
             name: The actor's name, unique among top-level actors. Generated if omitted.
             mailbox: The capacity of its mailbox. Defaults to `ActorSettings.mailbox_max`.
-
-        Returns:
-            A reference that accepts messages at once.
         """
         self._check_started()
         return self.runtime.spawn(factory, name, mailbox=mailbox)

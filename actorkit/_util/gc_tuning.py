@@ -72,13 +72,10 @@ def tune_gc() -> GCTuning:
         async with tune_gc(), system:
             yield
 
-    The tuning starts at once. It lasts until the block ends or `restore()` is called, so a bare `tune_gc()` lasts as
-    long as the process. Tunings can nest and overlap in any order.
+    The tuning starts at once. It lasts until the `with` or `async with` block ends or the result's `restore()` is
+    called, so a bare `tune_gc()` lasts as long as the process. Tunings can nest and overlap in any order.
 
     Thresholds that the application sets, before or during the tuning, are left alone. A disabled collector stays
     disabled, and no object is frozen or unfrozen. Reference cycles are still collected, but later.
-
-    Returns:
-        A context manager for `with` or `async with`, which also has a `restore()` method.
     """
     return GCTuning().__enter__()

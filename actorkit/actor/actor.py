@@ -39,16 +39,6 @@ class Terminated(Signal):
 class Actor(Generic[M]):
     """The base class of plain actors: in-memory objects that handle one message at a time.
 
-    ::
-
-        class Counter(Actor[int]):
-            def __init__(self) -> None:
-                self.total = 0
-
-            def receive(self, message: int) -> int:
-                self.total += message
-                return self.total
-
     Each hook may be a plain `def` or `async`, and the next message waits until it returns. A plain `def` blocks the
     event loop, so keep it short. Messages from one sender arrive in order, each at most once.
 
@@ -68,9 +58,6 @@ class Actor(Generic[M]):
 
     def receive(self, message: M) -> object:
         """Handles one message.
-
-        Args:
-            message: The message.
 
         Returns:
             The reply, if the message came from `ask`. A coroutine is awaited; other awaitables are not.
@@ -119,15 +106,7 @@ class ActorContext(ABC):
     def spawn(
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
-        """Starts a child actor.
-
-        Args:
-            factory: Creates the instance, shortly after this call and again at each restart.
-            name: The child's name, unique among its siblings. Generated if omitted.
-            mailbox: The capacity of its mailbox. Defaults to `ActorSettings.mailbox_max`.
-
-        Returns:
-            A reference that accepts messages at once.
+        """Starts a child actor, with the arguments of `ActorSystem.spawn`. Its name is unique among its siblings.
 
         Raises:
             ConfigurationError: The name is taken or invalid, or this actor is stopping.
@@ -149,9 +128,6 @@ class ActorContext(ABC):
         """Requests the signal `Terminated` for when an actor stops, or at once if it has stopped.
 
         The watch survives a restart of this actor, unless it is on one of its own children.
-
-        Args:
-            ref: The actor to watch.
         """
 
     @abstractmethod

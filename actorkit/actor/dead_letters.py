@@ -35,9 +35,6 @@ class DeadLetter(NamedTuple):
 class DeadLetters:
     """Counts undelivered messages and keeps the newest. A failed `ask` is not included, because its caller gets an
     error.
-
-    Args:
-        kept: The number of dead letters to keep.
     """
 
     def __init__(self, kept: int) -> None:
@@ -57,13 +54,10 @@ class DeadLetters:
         return tuple(self._newest)
 
     def subscribe(self, subscriber: Callable[[DeadLetter], None]) -> Callable[[], None]:
-        """Registers a callback for new dead letters.
+        """Registers a callback for new dead letters, and returns a function that ends the subscription.
 
         Args:
             subscriber: Called with each dead letter. It must be quick and must not raise.
-
-        Returns:
-            A function that ends the subscription.
         """
         self._subscribers.append(subscriber)
 

@@ -41,8 +41,7 @@ class ActorRef(Generic[M]):
     def tell(self, message: M) -> None:
         """Sends a message without waiting. It arrives at most once, after earlier messages from the same sender.
 
-        Args:
-            message: The message. If the actor has stopped, it becomes a dead letter.
+        If the actor has stopped, the message becomes a dead letter.
 
         Raises:
             Overloaded: The mailbox is full.
@@ -68,7 +67,6 @@ class ActorRef(Generic[M]):
         After either error the message is never handled. After a cancellation it may have been delivered.
 
         Args:
-            message: The message.
             deadline_s: The longest wait, in seconds.
 
         Raises:
@@ -83,7 +81,6 @@ class ActorRef(Generic[M]):
         """Sends a message and asks for a reply.
 
         Args:
-            message: The message.
             deadline_s: The time limit in seconds. The future completes at most 100 ms after it.
 
         Returns:

@@ -41,11 +41,7 @@ def _restart(error: Exception) -> Directive:
 def by_type(
     directives: Mapping[type[Exception], Directive], *, otherwise: Directive = Directive.RESTART
 ) -> Callable[[Exception], Directive]:
-    """Creates a decider that chooses a directive by the exception's class.
-
-    Args:
-        directives: The directive for each exception class. The nearest base class wins.
-        otherwise: The directive for all other exceptions.
+    """Creates a decider that chooses a directive by the exception's class. The nearest base class wins.
 
     Returns:
         A function for `SupervisionStrategy(decider=...)`.

@@ -38,7 +38,10 @@ class Timer:
 
 
 class Timers:
-    """The named timers of one plain actor, available as `self.context.timers`. They are not durable."""
+    """The named timers of one plain actor, available as `self.context.timers`. They are not durable.
+
+    A new timer replaces one of the same name.
+    """
 
     def __init__(
         self,
@@ -60,14 +63,8 @@ class Timers:
     def once(self, name: str, delay_s: float, message: Any) -> None:
         """Sends a message to this actor after a delay.
 
-        Args:
-            name: The timer's name. An existing timer of that name is replaced.
-            delay_s: The delay in seconds.
-            message: The message.
-
         Raises:
             Overloaded: The actor has `ActorSettings.timers_max` timers.
-            ValueError: The delay is negative.
         """
         if delay_s < 0:
             raise ValueError(f"A timer's delay cannot be negative, but it is {delay_s}.")
@@ -78,14 +75,8 @@ class Timers:
 
         A tick is skipped while the previous one is still in the mailbox.
 
-        Args:
-            name: The timer's name. An existing timer of that name is replaced.
-            interval_s: The interval in seconds.
-            message: The message.
-
         Raises:
             Overloaded: The actor has `ActorSettings.timers_max` timers.
-            ValueError: The interval is not positive.
         """
         if interval_s <= 0:
             raise ValueError(f"A timer's interval must be positive, but it is {interval_s}.")

@@ -25,10 +25,7 @@ _log = structlog.get_logger("actorkit.node")
 
 
 def system_from_config(file: str | os.PathLike[str] | None = None, /, **arguments: Any) -> ActorSystem:
-    """Create an `ActorSystem` from the TOML file and the `ACTORKIT_` variables of `actorkit node`::
-
-        async with system_from_config("actorkit.toml") as system:
-            reservation = await system.get(Pool, "gpu-a100").reserve(3)
+    """Create an `ActorSystem` from the TOML file and the `ACTORKIT_` variables of `actorkit node`.
 
     It takes the journal and its password, the node's name and addresses, TLS, `shards`, `console` and all settings,
     with the same checks as the command. It opens an operations port only if one is configured. It imports no module
@@ -38,9 +35,6 @@ def system_from_config(file: str | os.PathLike[str] | None = None, /, **argument
         file: The TOML file. Defaults to the variable `ACTORKIT_CONFIG`. Without either, only the variables are read.
         **arguments: Arguments of `ActorSystem`, such as `tasks=` or `client=True`. Like flags, they override the
             environment and the file. Only `settings=` gives defaults, which the configuration changes one by one.
-
-    Returns:
-        The system, not started.
 
     Raises:
         ConfigurationError: No journal is given, or a key or a value is wrong. The message names the key or the

@@ -47,7 +47,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     lacks: tuple[str, ...] = ()
     """The journal features that the node's custom store lacks, such as `actorkit.lacks.transactions`. Internal."""
     release: str = ""
-    """The node's version of actorkit; empty for 0.2.0 and earlier."""
+    """The node's version of actorkit."""
     supports: tuple[str, ...] = ()
     """The journal features that the node lists as supported, such as `actorkit.supports.compact_transactions;`.
     Internal.

@@ -79,9 +79,6 @@ class Api:
         start_on_request: Whether an ASGI request starts a system that has never run, for a server without lifespan
             events. Otherwise requests get status 503 until your program starts the system.
         statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
-        title: The title in the OpenAPI document.
-        version: The version in the OpenAPI document.
-        settings: The limits of bodies, pages, waits and streams.
 
     Raises:
         DeclarationError: Something that is listed cannot be exposed, such as a method with a sealed value.

@@ -31,8 +31,8 @@ _READ_BYTES: Final = 1 << 16
 class Listener:
     """A listening TCP socket that accepts many connections in one turn of the event loop.
 
-    The servers of uvloop accept one connection in each turn. On a busy node, new clients then wait for seconds, where
-    `ActorSystem.admit` can neither serve nor refuse them. For aiohttp, use it in place of a `TCPSite`::
+    The servers of uvloop accept only one, so new clients of a busy node wait for seconds. For aiohttp, use this class
+    in place of a `TCPSite`::
 
         listener = Listener("0.0.0.0", 8080)
         listener.start(runner.server)
@@ -45,7 +45,6 @@ class Listener:
 
     Args:
         host: A name, an IP address, or `*` for all IPv4 and IPv6 addresses. The listener binds all addresses of a name.
-        port: The port, or 0 for a free one.
         refuse_until_start: Whether connections are refused until `start`, so that a proxy tries another server.
             Otherwise they wait.
 

@@ -113,15 +113,10 @@ class WriteTokenCookie:
     cookie is ignored and deleted.
 
     Args:
-        app: The ASGI application.
-        name: The cookie's name.
         max_age_s: How long the browser keeps the cookie after its last write.
         parallel: Whether a browser may send several writes at once. The last response replaces the cookies of the
             others, so the token covers all entities, and needs the owners of all shards. With `False`, it covers only
             the entities that were written one after the other.
-
-    Raises:
-        ConfigurationError: The name or the age is invalid.
     """
 
     def __init__(

@@ -53,23 +53,17 @@ class LimitControl:
     ) -> Coroutine[Any, Any, None]:
         """Change the total rule, or that of keys: `await gpu.override(system, at_once=2)`.
 
-        The override outlasts restarts and releases. It takes no permit away. Await the call, or pass it to the client
-        or to `self.send`.
+        The numbers are those of `Rule`, and one that is left out stays. `key` changes the rule of one key, and
+        `each_key` that for each key. The override outlasts restarts and releases. It takes no permit away. Await the
+        call, or pass it to the client or to `self.send`.
 
         Args:
             caller: The `ActorSystem`, the `Client`, the `Run` or the entity. Leave it out in a step.
-            at_once: As in `Rule`. If it is left out, that number stays as it is.
-            per_second: As in `Rule`. If it is left out, the rate stays as it is.
-            burst: The burst of the new rate.
-            key: Change the rule of this key.
-            each_key: Change the rule that applies to each key.
             for_s: End after this many seconds, up to a year. Such an override can only lower the numbers. With 0 or
                 less, the call has no effect.
             reason: Shown beside the override, up to the first 200 characters.
-            idempotency_key: A repeated call with this key has no further effect.
 
         Raises:
-            ConfigurationError: A number is invalid, none is given, or both `key` and `each_key` are given.
             Rejected: The limit has 5,000 other lasting overrides.
         """
         rule, scope = Rule(at_once=at_once, per_second=per_second, burst=burst), self._scope(key, each_key)
@@ -99,14 +93,8 @@ class LimitControl:
         """Remove the overrides of the total rule, or those that were set with the same `key` or `each_key`.
 
         Args:
-            caller: As for `override`.
-            key: Reset the rule of this key.
             each_key: Reset the rule that applies to each key. The overrides of single keys stay.
             only_temporary: Keep the lasting override.
-            idempotency_key: A repeated call with this key has no further effect.
-
-        Raises:
-            ConfigurationError: Both `key` and `each_key` are given.
         """
         scope = self._scope(key, each_key)
         return self._call(

@@ -133,7 +133,6 @@ class Debounce(Generic[P]):
             the run for ever.
 
     Raises:
-        TypeError: ``workflow`` is not a function marked with ``@workflow``.
         ConfigurationError: A delay is not a positive ``timedelta`` of at most ten years.
     """
 
@@ -150,16 +149,9 @@ class Debounce(Generic[P]):
 
         Args:
             caller: The `ActorSystem`, the `Client`, the `Run` or the entity.
-            key: Calls with the same key form one burst.
-            *args: The workflow's arguments, without the `Run`.
-            **kwargs: Its keyword arguments.
 
         Returns:
             A call whose result is the id that the burst's run will have.
-
-        Raises:
-            TypeError: The arguments do not match the workflow's signature.
-            InvalidId: The key is not a string, or is too long.
         """
         name = self._workflow.name
         if not isinstance(key, str) or len(name) + len(key) > _ID_MAX_CHARS:  # pyright: ignore[reportUnnecessaryIsInstance]

@@ -30,19 +30,17 @@ class Limit(LimitControl):
             async with gpu(run, key=tenant, priority=1):
                 await draw(tenant)
 
-    The rules are not part of any run's history, so a release or `override` may change them while runs wait.
+    ``total`` is the rule for all keys together, and ``each_key`` for each by itself. The rules are not part of any
+    run's history, so a release or `override` may change them while runs wait.
 
     Args:
         name: Identifies the limit in the cluster: 1 to 100 printable characters.
-        total: The rule for all keys together.
-        each_key: The rule for each key by itself.
         hold_at_most: A permit expires this long after its grant, from a second to ten years. Without it, a run that is
             held or stuck keeps its permit.
         on_expiry: What happens to a run whose permit expires: it is cancelled (``cancel``), or finishes its block
             without a permit (``continue``).
 
     Raises:
-        ConfigurationError: An argument is invalid, or there is no rule.
         DeclarationError: Another module declares this name with other rules.
     """
 
@@ -79,14 +77,11 @@ class Limit(LimitControl):
         The permit is returned when the block has ended and the steps that were started in it have stopped.
 
         Args:
-            run: The run whose workflow function calls this.
             key: The tenant, user or resource, in up to 256 characters. Keys take turns.
             priority: Higher goes first, from -1,000,000 to 1,000,000.
 
         Raises:
             RuntimeError: The caller is not the workflow function of ``run``.
-            TypeError: ``key`` is not a ``str``, or ``priority`` is not an ``int``.
-            ValueError: ``key`` or ``priority`` is out of range.
         """
         execution = current_execution()
         if execution is None or execution.handle is not run:

@@ -53,8 +53,8 @@ class PersistentActor(Generic[S, E]):
     without arguments on the first call, and replays its events from the journal. Commands and queries are synchronous
     functions of the state and their arguments, and cannot await.
 
-    The entity type is stored under the name of the class. To choose another name, or to keep the stored name when you
-    rename the class, write ``class Pool(PersistentActor[...], name="pool")``.
+    ``name="pool"`` in the class line sets the stored name, by default that of the class. Keep it when you rename the
+    class.
 
     By default the events of a deleted entity are kept for ever. With ``keep_deleted=timedelta(days=30)`` in the class
     line, they are removed 30 days after the deletion. Only the ``Deleted`` event stays, so that versions never repeat.
@@ -182,13 +182,9 @@ class PersistentActor(Generic[S, E]):
         All events, messages and reminders of one command are stored atomically, and the reply is sent once they are
         durable. The state receives a decoded copy of each event, exactly as a replay would.
 
-        Args:
-            *events: Instances of the event classes that the entity declares.
-
         Raises:
             DeclarationError: An event's class is not declared, or a value does not match its field's type.
             ValueTooLarge: An event exceeds 1 MB or 200 levels, or the command has emitted more than 32 MB.
-            RuntimeError: Called outside of a command.
         """
         decision_of(self._entity, "emits events").emit(events)
 
@@ -199,14 +195,7 @@ class PersistentActor(Generic[S, E]):
     def get(self, cls: Any, id: str) -> Any:
         """Return a reference to another entity or to a workflow run, for use with ``send`` and ``remind``.
 
-        Its calls cannot be awaited inside an entity.
-
-        Args:
-            cls: An entity class, a function marked with ``@workflow``, or a ``@step`` to run as a background job.
-            id: The id of the entity or run.
-
-        Raises:
-            InvalidId: The id is empty, too long or not a string.
+        The arguments are those of ``ActorSystem.get``. The calls cannot be awaited inside an entity.
         """
         decision_of(self._entity)
         if not isinstance(cls, type):
@@ -221,12 +210,8 @@ class PersistentActor(Generic[S, E]):
         takes effect once. Messages from one entity to another are handled in order. The reply is discarded. If the
         receiver rejects the message, ``actorkit messages list`` shows it.
 
-        Args:
-            call: A command call on a reference from ``get``. Do not await it.
-
         Raises:
             Overloaded: Too many messages already wait for the same receiver.
-            TypeError: ``call`` is not a command call.
         """
         decision = decision_of(self._entity, "sends messages")
         target, stored = decision.stored(call)
@@ -249,18 +234,12 @@ class PersistentActor(Generic[S, E]):
         """Schedule a command: ``self.remind("expire r1", self.release("r1"), after=timedelta(hours=1))``.
 
         The reminder is durable. Its command runs once, at the given time or as soon as a node is up afterwards. A time
-        in the past means at once. Give exactly one of ``after`` and ``at``.
+        in the past means at once. Give either ``after``, or ``at`` with a time zone.
 
         Args:
             name: Identifies the reminder within this entity. Scheduling the same name again replaces it, and ``forget``
                 cancels it.
             call: A call of a command, usually one of this entity's own. Do not await it.
-            after: The delay.
-            at: The time, with a time zone.
-
-        Raises:
-            TypeError: ``call`` is not a command call, or an argument has the wrong type.
-            ValueError: The name or the time is invalid.
         """
         decision = decision_of(self._entity, "sets reminders")
         at_us = due_time_us(name, after, at, decision.time_us)
@@ -270,11 +249,7 @@ class PersistentActor(Generic[S, E]):
         set_reminder(decision, name, at_us, stored, is_wall_time=is_wall_time)
 
     def forget(self, name: str) -> None:
-        """Cancel a reminder. Does nothing if there is none.
-
-        Args:
-            name: The name that was given to ``remind``.
-        """
+        """Cancel a reminder. Does nothing if there is none."""
         decision = decision_of(self._entity, "cancels reminders")
         decision.count(len(name))
         decision.reminders[name] = Reminder(name, 0)
@@ -286,14 +261,10 @@ class PersistentActor(Generic[S, E]):
         and its published values and ``Table`` rows disappear. Messages that it has sent are still delivered. The id
         can be used again, in the same command or a later one, and ``version`` keeps counting.
 
-        The earlier events stay in the journal, and so do their idempotency keys. A late retry of an earlier command
-        therefore gets its original reply and does not bring the entity back. ``keep_deleted`` in the class line
-        limits how long the events stay.
+        The earlier events and their idempotency keys stay, so a late retry gets its original reply and does not bring
+        the entity back. ``keep_deleted`` limits how long they stay.
 
         If the class has its own command named ``delete``, call ``super().delete()``.
-
-        Raises:
-            RuntimeError: It was called outside a command.
         """
         entity = self._entity
         decision = decision_of(entity, "deletes the entity")

@@ -49,14 +49,12 @@ def context(**values: str | int | UUID | None) -> AbstractContextManager[None]:
             await system.get(Order, "o-1").place(items)
 
     The metadata is stored with the events of these calls, and passes on to the messages, reminders and workflow runs
-    that they cause. Read it with ``current_context()``, ``Cause.context`` or ``actorkit history``. ``actorkit trace``
-    finds calls by the value of ``request``. A nested block adds to the outer one.
+    that they cause. Read it with ``current_context()``. A nested block adds to the outer one.
 
     Args:
         **values: Text by key. Integers and UUIDs are stored as text, and ``None`` removes a key.
 
     Raises:
-        TypeError: A value has another type.
         ValueError: The context would have more than 16 keys, or more than 1,024 bytes in all.
     """
     return _entered({key: _text(key, value) for key, value in values.items()})

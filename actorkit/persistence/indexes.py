@@ -37,14 +37,7 @@ class Index(msgspec.Struct, frozen=True):
 
 
 def by(*fields: str) -> Index:
-    """Declare an equality index on a published value, for `view.find(region="eu")`.
-
-    Args:
-        *fields: The fields to index, each separately.
-
-    Returns:
-        An index for `published(indexes=...)`.
-    """
+    """Declare an equality index on a published value, for `view.find(region="eu")`."""
     return Index(fields)
 
 
@@ -54,12 +47,6 @@ def by_each(*fields: str) -> Index:
     For a list, tuple, set or frozenset, `view.find(tags="python")` finds the entries that have the item. For a mapping,
     `view.find(labels={"floor": "2"})` finds the entries that have all the given pairs, and an empty mapping is no
     condition. Items, keys and values can have the types that `by` supports.
-
-    Args:
-        *fields: The fields to index, each separately.
-
-    Returns:
-        An index for `published(indexes=...)`.
     """
     return Index(fields, each=True)
 
@@ -69,27 +56,14 @@ def by_range(*fields: str) -> Index:
 
     The fields can be numbers, text, bytes, datetimes, dates and durations. Query datetimes with a time zone. A
     published datetime without one counts as UTC, unless the field is declared as naive with `Meta(tz=False)`.
-
-    Args:
-        *fields: The fields to index, each separately.
-
-    Returns:
-        An index for `published(indexes=...)`.
     """
     return Index(fields, ordered=True)
 
 
 def by_window(start: str, end: str) -> Index:
-    """Declare an interval index, for overlap queries: `view.find(starts_at=before(later), ends_at=after(now))`.
+    """Declare an index on two fields, for overlap queries: `view.find(starts_at=before(later), ends_at=after(now))`.
 
     It also serves everything that `by_range` does. The fields can be datetimes, dates or integers.
-
-    Args:
-        start: The field with the start of the interval.
-        end: The field with the end of the interval.
-
-    Returns:
-        An index for `published(indexes=...)`.
     """
     return Index((start, end), ordered=True, window=True)
 

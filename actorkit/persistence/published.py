@@ -221,15 +221,11 @@ def published(
     Commands and queries can call the method as `self.availability()`. A subclass has a view of its own.
 
     Args:
-        function: The method, when the decorator is used without parentheses.
         version: From 1 to 65,535. A deploy recomputes the view if its code or its version has changed. So raise it
             only for a change outside the code, such as in a file that the method reads, or to refuse the cursors of a
             number whose unit has changed.
         indexes: Indexes for `View.find`, such as `by("region")`, `by_each("tags")`, `by_range("price")` or
             `by_window("starts_at", "ends_at")`.
-
-    Raises:
-        DeclarationError: The method, the version or an index is invalid.
     """
     if function is None:
         return partial(Published[Any, Any], version=version, indexes=indexes)

@@ -57,17 +57,7 @@ class State(msgspec.Struct):
 
 
 def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E], None]]:
-    """Mark the method of a `State` that applies events of one class.
-
-    Args:
-        event: The event class.
-
-    Returns:
-        A decorator for a method that takes the event and changes the state in place.
-
-    Raises:
-        DeclarationError: The argument is not an event class.
-    """
+    """Mark the method of a `State` that applies events of one class."""
 
     def mark(function: Callable[[S, E], None]) -> Callable[[S, E], None]:
         _check(function)

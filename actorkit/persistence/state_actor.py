@@ -87,9 +87,6 @@ class StateActor(PersistentActor[S, Never]):
 
         The stored states are removed in the background. The id can be used again, in the same command or a later one,
         and ``version`` keeps counting. If the class has its own command named ``delete``, call ``super().delete()``.
-
-        Raises:
-            RuntimeError: It was called outside a command.
         """
         entity = self._entity
         decision_of(entity, "deletes the entity")

@@ -133,9 +133,6 @@ def on(
         all_children: Call the method for each row that the entity has.
         many: In a `Projection`, call the method with a list of events and, optionally, a list of their causes. Each
             entity's events keep their order. If the call fails, it is undone and repeated for one event at a time.
-
-    Raises:
-        DeclarationError: The method is already marked with `@on`, or the options contradict each other.
     """
 
     def mark(function: F) -> F:

@@ -18,17 +18,6 @@ _DECLARED: Final = "actorkit.declared"
 class Projection:
     """The base class of projections that run their own SQL. For one row per entity, use `Table`.
 
-    ::
-
-        class Spending(Projection):
-            customers = sa.Table(
-                "customer", sa.MetaData(), sa.Column("id", sa.Text, primary_key=True), sa.Column("spent", sa.BigInteger)
-            )
-
-            @on(Paid)
-            async def paid(self, event: Paid, db: AsyncConnection) -> None:
-                await db.execute(sa.text(f"INSERT INTO {self.customers} ..."), {"id": event.customer, ...})
-
     Each event is applied exactly once, because the handler's writes and the projection's position are committed
     together. A handler must not commit, or have effects outside the database.
 
@@ -90,18 +79,6 @@ class Projection:
 
 class AtLeastOnce:
     """The base class of consumers that deliver events to other systems, such as a webhook or a topic.
-
-    ::
-
-        class Notices(AtLeastOnce):
-            def __init__(self, http: aiohttp.ClientSession) -> None:
-                self.http = http
-
-            @on(Paid)
-            async def paid(self, event: Paid, cause: Cause) -> None:
-                notice = {"id": cause.unique_id, "customer": cause.entity, "euros": event.euros}
-                async with self.http.post("https://...", json=notice, raise_for_status=True):
-                    pass
 
     Each event is delivered at least once, and may be repeated after a crash. Deduplicate by `cause.unique_id`. Events
     of one entity are delivered in order, each after the previous one has succeeded. A stop or a move of a shard waits

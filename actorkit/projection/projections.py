@@ -57,12 +57,6 @@ def _projector_class(output: Output) -> type[Projector]:
 class Projections:
     """Runs projections into one database while the `async with` block is open.
 
-    ::
-
-        async with ActorSystem("sqlite:///pools.db") as system:
-            async with Projections(system, "sqlite:///reports.db", [Occupancy]):
-                ...
-
     Open it on every node: each node projects the events of its own shards, and keeps its version of a table complete
     in a deploy. Or pass a journal URL instead of the system, to project all shards in a separate process.
     """
@@ -82,7 +76,6 @@ class Projections:
             events: The `ActorSystem`, or a journal: its URL, or a store that is not open yet.
             url: The database for the tables, as a `sqlite://` or `postgresql://` URL.
             projections: `Table` classes, and instances of `Projection` or `AtLeastOnce`.
-            settings: Batch sizes, intervals and limits.
             password: For PostgreSQL, a function that returns the password for each new connection.
 
         Raises:
@@ -135,12 +128,9 @@ class Projections:
 
     @staticmethod
     def of(system: ProjectionHost) -> Projections:
-        """Returns the open `Projections` of a system, such as those of `actorkit node --projections`.
+        """Returns the first open `Projections` of a system, such as those of `actorkit node --projections`.
 
         Call it in a route, because the node opens them after it has built the application and started the system.
-
-        Args:
-            system: The `ActorSystem`. If several `Projections` are open on it, the result is the first of them.
 
         Raises:
             ConfigurationError: None are open on this system.
@@ -240,9 +230,6 @@ class Projections:
     def table(self, table: type[Table]) -> sa.Table:
         """Returns the SQLAlchemy table for queries: `sa.select(projections.table(Occupancy))`.
 
-        Args:
-            table: One of the `Table` classes that were passed in.
-
         Returns:
             The table that this program's code fills, even while that is still being built and the view shows another.
 
@@ -275,7 +262,6 @@ class Projections:
         dead letters or the events behind them. The token `*` covers all writes, and does not wait for the deploy.
 
         Args:
-            projection: One of the projections that were passed in, or its class.
             token: The token of an `actorkit.writes` block, from any process.
             deadline_s: The longest wait, in seconds. The default is 2 with a token, and no limit without one.
 
@@ -302,7 +288,6 @@ class Projections:
         """Checks whether a projection needs an operator. Dead letters count as a problem.
 
         Args:
-            projection: One of the projections that were passed in, or its class.
             deadline_s: The longest wait for the retries of dead letters that follow a start.
 
         Returns:
@@ -321,14 +306,10 @@ class Projections:
         """Waits until a projection has processed an entity's current events. Use it to read your own writes.
 
         Args:
-            projection: One of the projections that were passed in, or its class.
-            id: The entity's id.
             entity: The entity's class. Required if the projection reads several.
-            deadline_s: The longest wait, in seconds.
 
         Raises:
             TimeoutError: The deadline passed, or an event of the entity is a dead letter.
-            ConfigurationError: `entity` is required and missing.
         """
         output = self._output(projection)
         types = list(output.sources.types) if entity is None else [entity_type_of(entity).name]

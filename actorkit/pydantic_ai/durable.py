@@ -43,14 +43,6 @@ from actorkit.workflow.run_context import in_workflow
 class Durable(BaseDurabilityCapability[Any]):
     """Makes each model request and tool call of an agent a step, when the agent runs in a workflow function.
 
-    ::
-
-        agent = Agent(model, name="support", capabilities=[Durable(event_stream_handler=publish_text)])
-
-        @workflow
-        async def support(run: Run, question: str) -> str:
-            return (await agent.run(question)).output
-
     Outside of a workflow function the agent runs as usual.
 
     ``attempts`` limits the attempts of each step. The waits between them are 1, 2, 4 and up to 60 seconds, or as long
@@ -89,26 +81,29 @@ class Durable(BaseDurabilityCapability[Any]):
 
     @property
     def in_durable_context(self) -> bool:
-        """True in a workflow function. Pydantic AI calls this and the following methods."""
+        """True in a workflow function. Pydantic AI calls this and the following methods. Internal."""
         return in_workflow()
 
     def get_durable_operation_backend(self) -> DurableOperationBackend[int]:
-        """Returns the object that runs the agent's operations as steps."""
+        """Returns the object that runs the agent's operations as steps. Internal."""
         return _Backend(self.name, self.default_model_id, self._attempts, skips_events=self._only_publishes_text)
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        """Runs the agent. A workflow function has no threads, so plain ``def`` callbacks are called directly there."""
+        """Runs the agent. Internal.
+
+        A workflow function has no threads, so plain ``def`` callbacks are called directly there.
+        """
         if not in_workflow():
             return await handler()
         with Agent.using_thread_executor(InlineExecutor()), replay_scope():
             return await super().wrap_run(ctx, handler=handler)
 
     async def durable_sleep(self, seconds: float) -> None:
-        """Waits on a timer of the run."""
+        """Waits on a timer of the run. Internal."""
         await asyncio.sleep(seconds)
 
     def external_event_waiter(self) -> ExternalEventWaiter:
-        """Returns the object that waits for an ``Answer``."""
+        """Returns the object that waits for an ``Answer``. Internal."""
         return SignalWaiter(self.name, self._attempts)
 
 

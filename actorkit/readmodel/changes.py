@@ -140,14 +140,8 @@ class Changes(Generic[V]):
     async def batch(self, most: int) -> list[Change[V]]:
         """Wait for the next change, and return it together with those that are already available.
 
-        Args:
-            most: The maximum number of changes, at least 1.
-
         Returns:
             The changes. An empty list means that the iteration has ended.
-
-        Raises:
-            ValueError: `most` is below 1.
         """
         while not self._closed:
             self._guards.check_loop(self._guards.name)

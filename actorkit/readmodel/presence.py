@@ -74,24 +74,15 @@ class Presence(Generic[V]):
     """A map of short-lived entries, such as who is online or where a van is. Read it with `ActorSystem.view`.
 
     Any node may write any key, and the last writer wins. An entry is never stored. It leaves with its holder, its time
-    to live or its node. A write shows on its own node at once, and on the others soon after::
-
-        online = Presence("online", Seen, indexes=[by("room")])
-
-        async with online.hold(system, user, Seen(room="lobby")):
-            print(system.view(online).find(room="lobby"))
+    to live or its node. A write shows on its own node at once, and on the others soon after.
 
     A key has 1 to 256 characters. A value is copied, and may have up to 64 KiB. A write raises `InvalidId` for an
     invalid key, `TypeError` for an invalid value, and `Overloaded` beyond `ReadModelSettings.presence_max_entries` or
     `presence_max_bytes`. After the system has stopped, it raises `Unavailable`.
 
     Args:
-        name: Identifies the presence on all nodes.
         type: The type of the values. For a union, tell type checkers too: `Presence[A | B](name, A | B)`.
         indexes: Indexes for queries, as for `published`.
-
-    Raises:
-        DeclarationError: The name, the type or an index is invalid.
     """
 
     def __init__(self, name: str, type: type[V] | UnionType, *, indexes: Sequence[Index] = ()) -> None:
@@ -112,11 +103,6 @@ class Presence(Generic[V]):
         A key may have several holders, on any nodes. It shows the newest value among them, and stays until all have
         left.
 
-        Args:
-            system: The `ActorSystem` of this node.
-            key: The entry's key.
-            value: The entry's value.
-
         Returns:
             The context manager, whose `update` replaces the value.
         """
@@ -124,12 +110,6 @@ class Presence(Generic[V]):
 
     def set(self, system: _System, key: str, value: V, *, ttl_s: float) -> None:
         """Show an entry until its time to live has passed, or until any node writes or removes its key.
-
-        Args:
-            system: The `ActorSystem` of this node.
-            key: The entry's key.
-            value: The entry's value.
-            ttl_s: The time to live, in seconds.
 
         Raises:
             ValueError: `ttl_s` is not a positive, finite number.
@@ -141,12 +121,7 @@ class Presence(Generic[V]):
         host.schedule()
 
     def remove(self, system: _System, key: str) -> None:
-        """Remove an entry that any node has `set`. A held entry stays until its holders have left.
-
-        Args:
-            system: The `ActorSystem` of this node.
-            key: The entry's key, which need not exist.
-        """
+        """Remove an entry that any node has `set`. A held entry stays until its holders have left."""
         host = self._host_for(system, key)
         host.state.remove(self.name, key, host.clock.wall_us())
         host.schedule()

@@ -26,7 +26,7 @@ class TlsContexts(msgspec.Struct, frozen=True):
 
 
 def mutual_tls(*, certificate: Path | str, key: Path | str, authority: Path | str) -> TlsContexts:
-    """Configures mutual TLS 1.3 between nodes.
+    """Configures mutual TLS 1.3 between nodes, for `ActorSystem(tls=...)`.
 
     Any certificate that the authority has signed is admitted, so use an authority only for this cluster.
 
@@ -34,9 +34,6 @@ def mutual_tls(*, certificate: Path | str, key: Path | str, authority: Path | st
         certificate: This node's certificate file. It must name the host of the node's address.
         key: Its private key file.
         authority: The certificate file of the authority.
-
-    Returns:
-        Contexts for `ActorSystem(tls=...)`.
 
     Raises:
         OSError: A file cannot be read.

@@ -78,7 +78,6 @@ class Transport(Protocol):
 
         Args:
             address: The `host:port` to listen on. Port 0 chooses a free port.
-            acceptor: Receives the new connections.
 
         Returns:
             The address with the actual port.
@@ -92,7 +91,6 @@ class Transport(Protocol):
         """Opens a connection. A cancelled attempt leaves nothing open.
 
         Args:
-            address: The peer's `host:port`.
             opened: Called with the link before any frame arrives. It returns the link's handler.
 
         Raises:

@@ -117,17 +117,7 @@ class Cron:
             raise ConfigurationError(f"The cron expression {self.expression!r} never matches. Check its day and month.")
 
     def ticks(self, after: datetime) -> Iterator[datetime]:
-        """Computes the coming ticks.
-
-        Args:
-            after: A time with a time zone.
-
-        Returns:
-            An iterator over the ticks that are later than `after`, in UTC.
-
-        Raises:
-            ValueError: `after` has no time zone.
-        """
+        """Yields the ticks after a time that has a time zone. They are in UTC."""
         if after.utcoffset() is None:
             raise ValueError("`after` has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
         return ticks_after(self.expression, self.zone, after.astimezone(UTC))
@@ -135,15 +125,10 @@ class Cron:
     def runs(
         self, workflow: Workflow[Concatenate[datetime, P], Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> SchedulePlan:
-        """Makes a plan that starts a workflow at each tick.
+        """Makes a plan that starts a workflow at each tick, for `ActorSystem(schedules=...)` or `Schedule.set`.
 
         Args:
             workflow: A function marked with `@workflow`. Its first argument after `run` is the tick, in UTC.
-            *args: The workflow's arguments after the tick.
-            **kwargs: Its keyword arguments.
-
-        Returns:
-            The plan, for `ActorSystem(schedules=...)` or `Schedule.set`.
 
         Raises:
             TypeError: The arguments do not match the workflow's signature, or exceed 250 KB.

@@ -56,7 +56,8 @@ class OpenFeed(Protocol):
 class ShardedTimers:
     """The named timers of one instance, available as `self.timers`. They end with the instance.
 
-    A timer's function runs between calls, never beside one. If it raises, the actor has failed, as after a handler.
+    A timer's function runs between calls, never beside one. A new timer replaces one of the same name. If the function
+    raises, the actor has failed, as after a handler.
     """
 
     __slots__ = ("_keeping", "_timers")
@@ -70,15 +71,12 @@ class ShardedTimers:
         """Runs a function after a delay.
 
         Args:
-            name: The timer's name. An existing timer of that name is replaced.
-            delay_s: The delay in seconds.
             function: A plain or async function without arguments, such as a method that is not a command or query.
             keep_alive: Whether the timer keeps the actor from being stopped as idle.
 
         Raises:
             Overloaded: The actor has `ActorSettings.timers_max` timers.
             TypeError: `function` is a command, a query or not a function.
-            ValueError: The delay is negative.
         """
         _check(name, function)
         self._timers.once(name, delay_s, function)
@@ -87,16 +85,7 @@ class ShardedTimers:
     def every(self, name: str, interval_s: float, function: Callable[[], object], *, keep_alive: bool = False) -> None:
         """Runs a function at a fixed rate, starting after one interval. A tick is skipped while the last one waits.
 
-        Args:
-            name: The timer's name. An existing timer of that name is replaced.
-            interval_s: The interval in seconds.
-            function: As for `once`.
-            keep_alive: Whether the timer keeps the actor from being stopped as idle.
-
-        Raises:
-            Overloaded: The actor has `ActorSettings.timers_max` timers.
-            TypeError: `function` is a command, a query or not a function.
-            ValueError: The interval is not positive.
+        The arguments and errors are as for `once`.
         """
         _check(name, function)
         self._timers.every(name, interval_s, function)

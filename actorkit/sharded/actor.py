@@ -67,20 +67,7 @@ class ShardedActor(_Typed[S]):
     `self.remind("close", self.close(), after=timedelta(hours=1))` sets a durable reminder, and `self.forget("close")`
     cancels it. Both are saved with the state. The command runs at least once, and starts the actor if necessary.
 
-    Without brackets, the actor has only its memory::
-
-        class Device(ShardedActor, idle=timedelta(minutes=5)):
-            async def started(self) -> None:
-                self.link = await connect(self.entity_id)
-
-            @command
-            async def send(self, frame: bytes) -> Ack:
-                return await self.link.send(frame)
-
-            async def stopped(self) -> None:
-                await self.link.close()
-
-        ack = await system.get(Device, "d17").send(frame)
+    Without brackets, the actor has only its memory.
 
     The first call to an id creates its instance, without arguments, on the node that owns the id's shard. The instance
     handles one call at a time, and the calls of one sender in order. A call takes effect at most once.

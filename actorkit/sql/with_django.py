@@ -25,10 +25,6 @@ class DjangoTransaction(SqlTransaction[Any]):
 
     Args:
         using: The database's name in `DATABASES`. Writes to other databases are not part of the transaction.
-        keep: As for `Transaction`.
-
-    Raises:
-        DeclarationError: `keep` is less than a day.
     """
 
     def __init__(self, using: str = "default", *, keep: timedelta = KEEP) -> None:

@@ -38,14 +38,6 @@ R = TypeVar("R")
 class Transaction(SqlTransaction[S]):
     """Gives a plain `def` step a SQLAlchemy `Session` whose changes take effect exactly once.
 
-    ::
-
-        db = Transaction(engine)
-
-        @step
-        def pay(cents: int, session: Session = inject(db)) -> None:
-            session.add(Payment(cents=cents))
-
     The transaction commits with the step's result when the function returns, and rolls back when it raises.
 
     Args:
@@ -103,15 +95,7 @@ class Transaction(SqlTransaction[S]):
 
 
 class AsyncTransaction(SqlTransaction[A]):
-    """Gives an `async def` step a SQLAlchemy `AsyncSession` whose changes take effect exactly once.
-
-    Args:
-        engine: A `@dependency` that provides an `AsyncEngine` or an `async_sessionmaker`, as for `Transaction`.
-        keep: As for `Transaction`.
-
-    Raises:
-        DeclarationError: `engine` is not a dependency, or `keep` is less than a day.
-    """
+    """Like `Transaction`, for an `async def` step, with an `AsyncEngine` or an `async_sessionmaker`."""
 
     is_async = True
 

@@ -194,15 +194,7 @@ class SimulatedCluster:
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
     ) -> T | None:
-        """Runs `ActorSystem.transact` on the nodes in turn, and records its reads and calls for `check`.
-
-        Args:
-            function: An async function whose first parameter is a `Transaction`.
-            *args: Its other arguments.
-            idempotency_key: Makes a retry return the first result or rejection.
-            anchor: With a key, the entity that stores the result, as a reference from `get`.
-            deadline_s: Seconds for all runs together.
-        """
+        """Runs `ActorSystem.transact` on the nodes in turn, and records its reads and calls for `check`."""
 
         async def work(system: ActorSystem) -> Any:
             recorded = RecordedTransact(system, self.recorder, self._test.name, self._now_us)
@@ -228,11 +220,7 @@ class SimulatedCluster:
                 idempotency key, or it may take effect twice.
             within_s: The time limit in virtual seconds.
 
-        Returns:
-            The reply.
-
         Raises:
-            Rejected: The entity rejected the call.
             CallError: The last error, once the time limit has passed.
         """
         ends_s = self.world.loop.now_s + within_s
@@ -300,9 +288,6 @@ class SimulatedCluster:
         Args:
             where: The name of a node, or a release, whose nodes take turns.
             work: Takes the node's system, and uses the classes of the node's release. It may be async.
-
-        Returns:
-            The result of `work`.
 
         Raises:
             Unavailable: No such node is up.
@@ -383,12 +368,7 @@ class SimulatedCluster:
     # -------------------------------------------------------------------------------------------------------- checks
 
     def allow_errors(self, pattern: str) -> None:
-        """Prevents expected error logs from failing the test.
-
-        Args:
-            pattern: A regular expression, such as `r"entity.handler_failed .*handler=reserve"`. See
-                `World.allow_errors`.
-        """
+        """Prevents logged errors that match a regular expression from failing the test. See `World.allow_errors`."""
         self.world.allow_errors(pattern)
 
     @property
@@ -446,18 +426,7 @@ async def _let_views_load(world: World) -> None:
 
 
 class SimulatedClusters:
-    """Creates the simulated cluster of one test.
-
-    The pytest fixture `simulated_cluster` is an instance::
-
-        async def test_a_pool_survives(simulated_cluster: SimulatedClusters) -> None:
-            cluster = await simulated_cluster(Pool, nodes=2, swarm_s=20.0)
-            pool = cluster.get(Pool, "p")
-            reserved = await cluster.surely(lambda: pool.reserve.options(idempotency_key="k")(3))
-            cluster.crash("node-1")
-            await cluster.heal()
-            assert await cluster.surely(pool.free) == 7
-    """
+    """Creates the simulated cluster of one test. The pytest fixture `simulated_cluster` is an instance."""
 
     def __init__(self, seed: int = 0, *, repeat: str = "") -> None:
         """Takes the `seed` of the run, and the command line `repeat` that reports show for repeating it."""
@@ -489,22 +458,13 @@ class SimulatedClusters:
         tasks: TaskFunctions = (),
         partitions: int = 1,
     ) -> SimulatedCluster:
-        """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
+        """Starts all nodes. Without `plan` or `swarm_s`, the only faults are those that the test injects.
 
         Args:
             *entities: The classes of entities and sharded actors, or one `Release`.
-            nodes: The number of nodes.
-            settings: The settings of each node.
-            shards: The number of shards.
             plan: The faults to inject, with their times.
             swarm_s: Generate a random fault plan of this many seconds from the seed.
-            dependencies: As for `ActorSystem`.
-            schedules: As for `ActorSystem`.
-            tasks: As for `ActorSystem`.
             partitions: The number of the journal's partitions. Each has a server that fails on its own.
-
-        Returns:
-            The cluster, with all nodes up.
 
         Raises:
             RuntimeError: The test already has a cluster.

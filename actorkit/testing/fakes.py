@@ -15,16 +15,7 @@ R = TypeVar("R")
 def faked(function: StepFunction[P, R], by: Callable[P, Coroutine[Any, Any, R]]) -> AbstractContextManager[None]:
     """Replaces the implementation of a step inside a `with` block.
 
-    ::
-
-        with faked(charge_card, by=bank.charge):
-            await system.get(sale, "s-1")("visa", 30)
-
     Serialization, retries and `step_key()` work as for the real step.
-
-    Args:
-        function: A function marked with `@step`.
-        by: The function to call instead.
     """
     return _faked(function, by)
 

@@ -92,11 +92,7 @@ class Given(Scenario, Generic[A, S, E]):
         Args:
             call: Takes a reference to the entity and returns one call. It may use `.options(idempotency_key=...)`.
 
-        Returns:
-            The outcome, on which to assert.
-
         Raises:
-            TypeError: The arguments do not match the method's signature.
             AssertionError: The handler changed the state without an event.
         """
         __tracebackhide__ = True
@@ -141,18 +137,13 @@ def given(actor: Any, /, *events: Event | State, id: str = "id", at: int = START
         given(Pool, Created(10)).when(lambda pool: pool.reserve(3)).emits(Reserved("r1", 3)).replies("r1")
 
     Args:
-        actor: The entity class.
         *events: The entity's history. The events are serialized and applied as in a recovery. For a
             `StateActor`, pass its state instead: `given(Counter, Count(total=3))`.
-        id: The entity's id.
         at: The time of the events, in microseconds since 1970 UTC. Defaults to 2026-01-01.
-
-    Returns:
-        The entity, ready for `when`.
 
     Raises:
         DeclarationError: The class is not an entity, or does not declare an event.
-        UndecodableEvent: An event cannot be applied to the state before it.
+        EventError: An event cannot be applied to the state before it.
     """
     if isinstance(actor, type) and issubclass(actor, ShardedActor):
         raise DeclarationError(

@@ -81,7 +81,6 @@ def golden_events(
     """Checks that the events in a golden file can still be read, and still give the same state.
 
     Args:
-        actor: The entity class.
         path: The golden file. Commit it to version control.
         history: An example history that contains each of the class's events at least once. For a
             `StateActor`, one or more example states.

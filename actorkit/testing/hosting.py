@@ -35,7 +35,6 @@ def hosted(app: Application, system: ActorSystem | None = None, *, body_max_byte
     say `TestClient(app)`, write `app.add_middleware(hosted)` in `conftest.py`.
 
     Args:
-        app: The application.
         system: Defaults to a new, empty system in memory for each lifespan. Unless it is running, the lifespan starts
             and stops it. httpx runs no lifespan, so it needs a running one:
             `ASGITransport(hosted(app, await actor_system()))`.

@@ -54,27 +54,16 @@ def killed_everywhere(
 ) -> Deaths:
     """Tests a workflow by crashing its process at every possible point. Call it in a test that is not async.
 
-    ::
-
-        def test_money_survives_every_crash() -> None:
-            killed_everywhere(to(transfer, "t").start("ann", "bob", 30), before=ann_has_money, check=no_money_is_lost)
-
     The workflow runs once without a crash. Then it runs again for each point where something was stored or a step
     function acted. The process crashes there, and another takes over. `before`, `meanwhile` and `check` are async
     functions that take the running system.
 
     Args:
-        start: The call that starts the run.
         before: Prepares each attempt: creates entities and resets fakes (see `faked`).
         meanwhile: Runs alongside the workflow, for example to send signals. It starts again if the crash interrupts it.
             If it goes on for long after the run has ended, it is cancelled, so it may poll for ever.
         check: Asserts on the final state, after the run has finished.
-        entities: As for `ActorSystem`.
-        dependencies: As for `ActorSystem`.
         outage_s: The virtual time between the crash and the next process. Use a long one to let timers expire.
-
-    Returns:
-        A report of the crash points, and of the steps that ran twice.
 
     Raises:
         AssertionError: A run does not finish, is held, fails to compensate, or is not deterministic. This and any

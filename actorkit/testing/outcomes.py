@@ -66,11 +66,7 @@ class Expectations(Generic[A, S, E, R]):
     # ------------------------------------------------------------------------------------------------ expectations
 
     def emits(self, *expected: E | type[E]) -> Self:
-        """Expects exactly these events, in this order.
-
-        Args:
-            *expected: Each is an event that must be equal, or an event class that matches any instance.
-        """
+        """Expects exactly these events, in this order. A class matches any of its instances."""
         __tracebackhide__ = True
         self._must_have_events()
         self._must_have_succeeded()
@@ -103,11 +99,7 @@ class Expectations(Generic[A, S, E, R]):
         return self.emits()
 
     def replies(self, expected: R | Callable[[R], object]) -> Self:
-        """Expects a reply.
-
-        Args:
-            expected: The reply, or a predicate that the reply must satisfy.
-        """
+        """Expects this reply, or one that satisfies this predicate."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         reply: R = self._did.reply
@@ -144,12 +136,7 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def fails(self, expected: type[Exception], text: str = "") -> Self:
-        """Expects the handler to raise an exception other than `Rejected`, so that its caller gets `HandlerFailed`.
-
-        Args:
-            expected: The exception class.
-            text: A text that the exception's message must contain.
-        """
+        """Expects the handler to raise an exception other than `Rejected`, whose message contains `text`."""
         __tracebackhide__ = True
         error = self._did.error
         if error is None:
@@ -180,7 +167,6 @@ class Expectations(Generic[A, S, E, R]):
         """Expects a published value after the call: `.publishes(Pool.availability, 7)`.
 
         Args:
-            published: A method marked with `@published`.
             expected: The value, a predicate on it, or `None` for no entry.
         """
         __tracebackhide__ = True
@@ -231,10 +217,7 @@ class Expectations(Generic[A, S, E, R]):
         Arguments that you omit are not checked. To run the reminder, continue with `and_when_due`.
 
         Args:
-            name: The reminder's name.
             call: Builds the expected call from a reference to the entity.
-            after: The expected delay.
-            at: The expected time.
         """
         __tracebackhide__ = True
         self._must_have_succeeded()

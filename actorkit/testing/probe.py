@@ -76,14 +76,7 @@ class Probe(Actor[Any]):
     @overload
     async def expect(self, wanted: T, *, within_s: float = ...) -> T: ...
     async def expect(self, wanted: Any, *, within_s: float = 3.0) -> Any:
-        """Waits for the next message, and checks it.
-
-        Args:
-            wanted: A message class, or a value that the message must equal.
-            within_s: The longest wait, in seconds.
-
-        Returns:
-            The message.
+        """Returns the next message, which must be an instance of `wanted` or equal to it.
 
         Raises:
             AssertionError: Another message is next, or none arrived in time.

@@ -58,7 +58,6 @@ def in_memory(
     of a call that would be dead-lettered, and `AssertionError` if a run is held or a step keeps failing.
 
     Args:
-        client: The application's client.
         connection: The connection on which the application sends, in the test's transaction. It can be PostgreSQL's,
             or SQLite's through Django or SQLAlchemy.
         dependencies: As for `ActorSystem`. Override each transaction that steps inject with the test's connection.

@@ -46,20 +46,8 @@ ALONE = SystemSettings(
 class ActorSystems:
     """Starts in-memory systems on virtual time for one test. The pytest fixture `actor_system` is an instance.
 
-    ::
-
-        async def test_a_pool_remembers(actor_system: ActorSystems) -> None:
-            system = await actor_system(Pool)
-            await system.get(Pool, "p").reserve(3)
-            await system.stop()
-            again = await actor_system(Pool, journal=system.store)
-            assert await again.get(Pool, "p").free() == 7
-
     After five years of virtual time the test fails with `SimulationStuck`, because it probably waits for something that
     never happens. It fails earlier, with the cause, on an endless retry or a held run: see `stall_callbacks_max`.
-
-    Args:
-        seed: The seed of the systems' randomness.
     """
 
     def __init__(self, seed: int = 0) -> None:
@@ -92,19 +80,10 @@ class ActorSystems:
         schedules: Mapping[str, SchedulePlan] | None = None,
         tasks: TaskFunctions = (),
     ) -> ActorSystem:
-        """Starts a system, which is stopped when the test ends.
+        """Starts a system with the arguments of `ActorSystem`. It is stopped when the test ends.
 
         Args:
-            *entities: The classes of entities and sharded actors.
             journal: Defaults to a new in-memory journal. Pass the `store` of a stopped system to simulate a restart.
-            settings: The system's settings.
-            shards: The number of shards.
-            dependencies: Overrides for the dependencies of steps, such as `[http.override(client)]`.
-            schedules: As for `ActorSystem`.
-            tasks: As for `ActorSystem`.
-
-        Returns:
-            The started system.
         """
         number = len(self._systems) + 1
         system = ActorSystem(

@@ -128,7 +128,7 @@ def atomically(
     effect, and its rejection is raised with the call's index in `call_index`. Queries alone read a consistent snapshot,
     and write nothing.
 
-    Await the result wherever you can await the calls. In a workflow it is one step.
+    Await the result wherever you can await the calls, for the tuple of their replies. In a workflow it is one step.
 
     Args:
         *calls: 1 to 64 calls of commands or queries, not awaited and without options. Several may have one entity.
@@ -136,12 +136,8 @@ def atomically(
             used on every entity of the transaction.
         deadline_s: Seconds after which the transaction fails. Defaults to `PersistenceSettings.deadline_default_s`.
 
-    Returns:
-        A call that returns the tuple of the calls' replies, or raises a `CallError`.
-
     Raises:
         TypeError: An argument is not such a call, the calls belong to different systems, or queries alone have a key.
-        ValueError: There are no calls or more than 64, or an option is out of range.
         ValueTooLarge: The calls' arguments exceed 1 MB.
     """
     try:

@@ -54,10 +54,6 @@ class Transaction:
         """Return a reference to an entity. Await its queries, and pass its commands to `add`.
 
         An awaited query runs at once, and is checked again at the commit. Asked again, it gives the same reply.
-
-        Args:
-            cls: An entity class.
-            id: The entity's id.
         """
         return cast("E", self._run.reference(cls, id))
 
@@ -70,7 +66,6 @@ class Transaction:
             *calls: Calls that are not awaited and have no options.
 
         Raises:
-            TypeError: An argument is not such a call.
             ValueError: The function has read and added more than 64 calls.
         """
         for call in calls:

@@ -33,16 +33,14 @@ class Workers:
         @step(on=gpu, timeout_s=3600)
         def transcode(source: str) -> str: ...
 
-    The pool runs as many steps at once as its live workers have slots. The rules can only lower that number. They are
-    not part of any run's history, so a release may change them while steps wait.
+    The pool runs as many steps at once as its live workers have slots. The rules, as for `Limit`, can only lower that
+    number. They are not part of any run's history, so a release may change them while steps wait. A call gets its key
+    from `options(key=...)`.
 
     Args:
         name: Identifies the pool in the cluster: 1 to 100 printable characters.
-        total: The rule for all keys together.
-        each_key: The rule for each key by itself. A call gets its key from `options(key=...)`.
 
     Raises:
-        ConfigurationError: An argument is invalid.
         DeclarationError: Another module declares this name with other rules.
     """
 

@@ -58,9 +58,6 @@ class Worker:
         kill_after_s: The time that a cancelled step gets to clean up before its process is killed.
         dependencies: The `module:name` of a list of overrides for the slot processes, such as `[model.override(fake)]`.
         log_level: The lowest level that slot processes log.
-
-    Raises:
-        ConfigurationError: An argument is invalid.
     """
 
     def __init__(

@@ -213,8 +213,8 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep:
     runs retry`.
 
     Args:
-        function: The async function, when the decorator is used without parentheses. It takes a `Run` first. Its other
-            parameters and its result need serializable type annotations.
+        function: An async function that takes a `Run` first. Its other parameters and its result need serializable type
+            annotations.
         name: The name under which runs are stored. Defaults to the function's name.
         version: The version of the code. A run keeps the version that it started with. To change code that open runs
             may be executing, raise the version by one and branch on `run.version >= 2`. New runs get it once every
@@ -222,9 +222,6 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep:
         keep: How long a run is kept after it has returned or was rejected, and how long the history before a
             `run.again` is kept. The default is for ever, because the id of a removed run is forgotten: starting it
             again runs the workflow again. Choose a time longer than any caller could take to retry.
-
-    Returns:
-        A `Workflow`, or a decorator that returns one.
 
     Raises:
         DeclarationError: The function is not async or takes no `Run` first, its signature cannot be serialized, or

@@ -21,9 +21,6 @@ def workflow_named(name: str) -> Workflow[..., Any]:
         name: The workflow's `name=`, or else the name of its function. For a background job, `job.` and the name of
             its step.
 
-    Returns:
-        The workflow that this program has declared under that name.
-
     Raises:
         LookupError: The program has no workflow of this name, or several.
     """

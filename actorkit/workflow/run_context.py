@@ -82,7 +82,7 @@ class Run:
     After a crash or a passivation, the function is replayed from the run's history, so it must be deterministic. Take
     time, ids and randomness from this object. Put all side effects in steps: calls to entities, and functions marked
     with `@step`. An entity command that is a step takes effect once. `asyncio.sleep`, `asyncio.timeout` and
-    `asyncio.gather` work as usual, and survive restarts.
+    `asyncio.gather` survive restarts.
     """
 
     __slots__ = ("_execution", "_random", "_seed", "id", "original_id", "version")
@@ -143,15 +143,7 @@ class Run:
     @overload
     def get(self, cls: Addressed[S], id: str) -> S: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Return a reference to an entity or to another run. Each call through it is a step of this run.
-
-        Args:
-            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
-            id: The id of the entity or run.
-
-        Raises:
-            InvalidId: The id is empty, too long or not a string.
-        """
+        """Return a reference to an entity or to another run. Each call through it is a step of this run."""
         if not isinstance(cls, type):
             return addressed(cls).reference(self._execution, id)
         entity_type = entity_type_of(cls)
@@ -174,9 +166,6 @@ class Run:
             undo: The compensation: a call or a transaction, or a method or `@step` function that takes the step's
                 result. If `call` awaits another run, `undo` gets that run's result, and does not run if that run was
                 rejected or cancelled. With `None`, a run that fails waits for the step, and its effect stays.
-
-        Returns:
-            A coroutine for the step's result.
         """
         return tracked("Run.do", self._execution.do(call, undo), call, undo)
 
@@ -194,11 +183,12 @@ class Run:
     ) -> T:
         """Run a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
-        This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
+        This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit. `attempts`,
+        `timeout_s` and `retry` are the same there.
 
-        Without `about`, a replay compares the data that the closure captures from the workflow function. The run is
-        held if a value was replaced, or if steps of this name have changed places. Timestamps, UUIDs, global variables
-        and objects such as clients may differ.
+        Without `about`, a replay compares the data that the closure captures, and holds the run if a value was
+        replaced, or if steps of this name have changed places. Timestamps, UUIDs, global variables and objects such as
+        clients may differ.
 
         Args:
             name: Identifies the step in the history. It may be used many times.
@@ -207,12 +197,6 @@ class Run:
             returns: The type of the result. The default allows `None`, numbers, text, bytes, and lists and dicts of
                 these.
             about: A value that is compared on replay in place of the captured data. If it differs, the run is held.
-            attempts: As for `@step`.
-            timeout_s: As for `@step`.
-            retry: As for `@step`.
-
-        Returns:
-            The stored result.
 
         Raises:
             Rejected: The function raised it.
@@ -252,9 +236,6 @@ class Run:
             signal: The signal's class, or a union such as `Approved | Declined`. A subclass does not match.
             about: The subject of the decision. Only a signal sent with an equal `about` counts. The run's `status()`
                 shows it.
-
-        Returns:
-            The signal's value.
         """
         steps: list[Step[Any]] = []
         for name, reply in _signal_encodings(signal).items():
@@ -272,9 +253,6 @@ class Run:
         Requests arrive in order, as signals do. In the block, read `request.value` and call `request.reply(...)`.
         Until then, `Rejected` ends the block and rejects only the request. Leaving the block without an answer raises
         `RuntimeError`, unless the type of the reply is `None`.
-
-        Args:
-            request: A subclass of `Request`.
         """
         return Received(self._execution, request)
 
@@ -288,7 +266,6 @@ class Run:
                 removes an attribute. A run has at most 16.
 
         Raises:
-            TypeError: A value has another type.
             ValueError: A limit is exceeded, or the name is `actorkit.owner`.
         """
         execution = self._execution
@@ -300,16 +277,7 @@ class Run:
         execution.attributes = {name: value for name, value in changes.items() if value != began.get(name)} or None
 
     def publish(self, part: object, *, channel: str = "") -> None:
-        """Stream a chunk of output to the readers of `RunReference.parts`. In a step, it equals `actorkit.publish`.
-
-        Args:
-            part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
-            channel: The name of the channel. Readers select it with `parts(channel=...)`.
-
-        Raises:
-            TypeError: The value has another type or is too large.
-            ValueError: The channel name is invalid.
-        """
+        """Stream a chunk of output from the workflow function, with the limits of `actorkit.publish`."""
         # A replay counts the function's parts, so those of a step must not be among them.
         add_part = publisher.get(self._execution.on_publish)
         add_part(encode_part(part), checked_channel(channel))
@@ -317,18 +285,13 @@ class Run:
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restart the run under the same id with an empty history: `run.again(watch, since=run.now)`.
 
-        Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
-        and unconsumed signals carry over. This method does not return: it raises an exception that must reach the
-        workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited. Otherwise the run
-        is held.
+        Use it in long-lived runs to keep the history short ("continue as new"), and pass the running workflow.
+        Completed steps are not compensated, and unconsumed signals carry over. This method does not return: it raises
+        an exception that must reach the workflow function. So call it there, in a `TaskGroup`, or in a task whose
+        result is awaited. Otherwise the run is held.
 
         `run.id` stays, so name each round's children with `run.new_id()`. Starting a finished child of an earlier round
         holds the run.
-
-        Args:
-            workflow: The workflow that is running.
-            *args: The new arguments.
-            **kwargs: The new keyword arguments.
         """
         self._execution.check_place("run.again()")
         again = Again(workflow.beginning(*args, **kwargs))

@@ -19,8 +19,16 @@ from tests.compatibility.inventory import PUBLIC_MODULES, is_internal
 
 _LINE_MAX = 110
 _OVERLOADS_MAX = 2
-_WITHOUT_MEMBERS = ("MemoryJournal", "PostgresJournal", "SqliteJournal", "JournalSpec")
-"""The protocols describe the methods of the stores, and the members of the test suite are its own fixtures."""
+_WITHOUT_MEMBERS = (
+    "MemoryJournal",
+    "PostgresJournal",
+    "SqliteJournal",
+    "JournalSpec",
+    "MemberCommand",
+    "Override",
+    "SchedulePlan",
+)
+"""Programs only pass these on or subclass them. The protocols describe the methods of the stores."""
 _RETURNED = (
     "You get these objects from the API and never import them. For example, `self.context` in a handler is an "
     "`EntityContext`, and `pool.reserve` is a `Method`."
@@ -207,7 +215,9 @@ def _entry(name: str, found: list[Definition], exported: set[ast.stmt]) -> str:
             parts.append(_doc(constructor))
         listed = [_member(member, its) for member, its in members.items() if _is_listed(member, its)]
         if listed and name not in _WITHOUT_MEMBERS:
-            parts += ["**Members**", "\n".join(listed).rstrip()]
+            if "\n- " in "\n".join(parts):
+                parts.append("**Members**")  # It separates them from the list of arguments.
+            parts.append("\n".join(listed).rstrip())
     code = "\n".join(signatures)
     if "\n" in code:
         head = f"```py\n{code}\n```"

@@ -68,6 +68,10 @@ def _rows(command: click.Command) -> list[tuple[str, str]]:
     return [_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
 
 
+def _listed(rows: list[tuple[str, str]]) -> str:
+    return "\n".join(f"- {option}: {meaning}" for option, meaning in rows)
+
+
 def _is_explained(row: tuple[str, str]) -> bool:
     return row[0].strip("`").split()[0] in _EXPLAINED
 
@@ -78,22 +82,32 @@ def _section(context: click.Context, common: list[tuple[str, str]]) -> str:
     usage = [name, *(_argument(each) for each in command.params if isinstance(each, click.Argument))]
     rows = []
     repeated = []
+    of_the_example = []
     of_nodes = _rows(main.commands["node"])
     for row in _rows(command):
-        if row in common or (_is_explained(row) and not name.startswith("actorkit demo")):
-            option = row[0].strip("`")
-            usage.append(option if "Required." in row[1] else f"[{option}]")
-        elif name != "actorkit node" and row in of_nodes:
-            repeated.append(row[0])
+        option, meaning = row
+        if name.startswith("actorkit demo"):
+            of_the_example.append(option)
+        elif _is_explained(row):
+            continue
+        elif row in common:
+            usage.append(option.strip("`") if "Required." in meaning else f"[{option.strip('`')}]")
+        elif name == "actorkit worker" and row in of_nodes:
+            repeated.append(option)
         else:
             rows.append(row)
     level = "##" if context.parent is None or context.parent.parent is None else "###"
     text = inspect.cleandoc(command.help or "").replace("\b\n", "")
-    parts = [f"{level} {name}", f"`{' '.join(filter(None, usage))}`", docstrings.markdown(text)]
+    parts = [f"{level} {name}"]
+    if usage != [name]:
+        parts.append(f"`{' '.join(filter(None, usage))}`")
+    parts.append(docstrings.markdown(text))
     if rows:
-        parts.append(table(("Option", "Meaning"), rows))
+        parts.append(_listed(rows))
     if repeated:
         parts.append(f"These options are those of [`actorkit node`](#actorkit-node): {', '.join(repeated)}.")
+    if of_the_example:
+        parts.append(f"`--help` explains its options: {', '.join(of_the_example)}.")
     return "\n\n".join(parts)
 
 
@@ -108,7 +122,7 @@ def markdown() -> str:
             table(("Command", "Purpose"), overview),
             "## Common options",
             "A command's usage line shows which of these it takes.",
-            table(("Option", "Meaning"), common),
+            _listed(common),
             *(_section(each, common) for each in contexts),
         ]
     )

@@ -61,6 +61,7 @@ _INTERNAL_MEMBERS = (
     r"|\w+\.(event_downcaster|rebuild)|ActorRef\.mailbox|DeadLetters\.record|Timers\.close"
     r"|Projection\.tables|Table\.version_name|Given\.setting|SimulatedClient\.(keep|result)"
     r"|(ActorSystems|SimulatedClusters)\.report"
+    r"|Durable\.(durable_sleep|external_event_waiter|get_durable_operation_backend|in_durable_context|wrap_run)"
 )
 _INTERNAL_CONSTRUCTORS = (
     "ActorRef|DeadLetters|Dependency|Derived|Given|Hold|LivePage|Query|Received|Run|RunReference|SimulatedClient"

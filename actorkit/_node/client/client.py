@@ -128,16 +128,7 @@ class Client:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect.
-
-        Args:
-            cls: An entity class, a subclass of `ShardedActor`, a function marked with `@workflow`, or a `@step` to run
-                as a background job.
-            id: The id of the entity or run.
-
-        Raises:
-            InvalidId: The id is empty, too long or not a string.
-        """
+        """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect."""
         if not isinstance(cls, type):
             return addressed(cls).reference(self._target, id)
         declared = addressable_type_of(cls)
@@ -148,7 +139,6 @@ class Client:
         """Makes a call and returns its result, as `await` would.
 
         Args:
-            call: A call on a reference from `get`, such as `pool.reserve(3)` or `run.result()`.
             timeout_s: The longest wait, in seconds. Commands and queries also have their own deadline.
 
         Raises:
@@ -224,12 +214,7 @@ class Client:
         **options: Unpack[Options],
     ) -> tuple[T, ...]: ...
     def atomically(self, *calls: Of[Any], **options: Unpack[Options]) -> tuple[Any, ...]:
-        """Runs the calls as one transaction, and returns their replies. It is short for `client(atomically(...))`.
-
-        Args:
-            *calls: The calls, as for `actorkit.atomically`.
-            **options: `idempotency_key` and `deadline_s`.
-        """
+        """Runs the calls as one transaction, and returns their replies. It is short for `client(atomically(...))`."""
         return self(atomically(*calls, **options))
 
     @overload
@@ -271,15 +256,7 @@ class Client:
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
     ) -> T | None:
-        """Runs `function(tx, *args)` as one transaction, as `ActorSystem.transact` does, and returns its result.
-
-        Args:
-            function: An async function whose first parameter is a `Transaction`. It runs on the client's event loop.
-            *args: Its other arguments.
-            idempotency_key: Makes a retry return the first result or rejection.
-            anchor: With a key, the entity that stores the result, as a reference from `get`.
-            deadline_s: Seconds for all runs together.
-        """
+        """Runs `function(tx, *args)` as one transaction, on the client's event loop. See `ActorSystem.transact`."""
 
         async def transact() -> T | None:
             system = self._target.system
@@ -300,7 +277,7 @@ class Client:
     @overload
     def run(self, function: Callable[[ActorSystem], T], *, timeout_s: float | None = None) -> T: ...
     def run(self, function: Callable[[ActorSystem], Any], *, timeout_s: float | None = None) -> Any:
-        """Runs `function(system)` on the client's event loop.
+        """Runs `function(system)` on the client's event loop, and returns its result, awaited if it is awaitable.
 
         Use it for the rest of the `ActorSystem` API, as in `client.run(lambda system: system.runs(order).page())`. It
         raises the function's exception, and the same errors as a call of the client.
@@ -310,10 +287,6 @@ class Client:
 
         Args:
             function: Takes the client's `ActorSystem`. It must not block.
-            timeout_s: The longest wait, in seconds.
-
-        Returns:
-            The function's result, awaited if it is awaitable.
         """
 
         async def run() -> Any:
@@ -346,7 +319,6 @@ class Client:
         The iteration raises the stream's exception, and the same errors as a call of the client.
 
         Args:
-            items: An asynchronous iterable from a reference of this client.
             timeout_s: The longest wait for each item, in seconds.
 
         Returns:
@@ -378,7 +350,6 @@ class Client:
         Args:
             calls: Calls on references from `get`. They are taken on your thread, so they may come from a database
                 cursor. For an asynchronous iterable, use `client.each(actorkit.call_many(calls))`.
-            in_flight_max: The most calls that have been taken, and whose outcome has not been yielded.
         """
         batch = Batch(in_flight_max)
         source = iter(calls)
@@ -411,14 +382,7 @@ class Client:
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
     ) -> Generator[EventEnvelope[E], None, None]:
-        """Follows the events of an entity. It yields and raises the same as `ActorSystem.events`.
-
-        Args:
-            cls: The entity's class.
-            id: The entity's id.
-            after: The last version that the reader has seen. 0 starts with the first event.
-            timeout_s: The longest wait for each event, in seconds. After it, the iteration raises `TimeoutError`.
-        """
+        """Like `ActorSystem.events`. After `timeout_s` without an event, the iteration raises `TimeoutError`."""
         return self.each(self._target.stream(lambda system: system.events(cls, id, after=after)), timeout_s=timeout_s)
 
     def close(self) -> None:

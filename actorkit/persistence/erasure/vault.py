@@ -71,12 +71,7 @@ class Erasure:
 class Vault:
     """Encrypts personal values under one key per subject, and erases them by destroying that key.
 
-    Use it in HTTP handlers and workflow steps. Entities and workflow functions only see `Sealed` values::
-
-        async with Vault("sqlite:///keys.db") as vault:
-            mail = await vault.seal("user-17", "ann@example.org")
-            await vault.erase("user-17")
-            assert await vault.open(mail) is None
+    Use it in HTTP handlers and workflow steps. Entities and workflow functions only see `Sealed` values.
 
     Keys are never cached, so an erasure takes effect in all processes at once. Every method raises `VaultError` if a
     database cannot be used.
@@ -192,7 +187,6 @@ class Vault:
         """Decrypts a value. Returns `None` if its subject has been erased, and only then.
 
         Args:
-            sealed: A result of `seal`.
             type: The value's type. It is needed for records and enums, and for values sealed with a `type`.
 
         Raises:
@@ -225,7 +219,6 @@ class Vault:
 
         Args:
             subject: The subject. It need not have a key yet.
-            by: Who erases it.
             reason: Why, such as a ticket number. It is kept for ever, so leave out personal data.
 
         Raises:

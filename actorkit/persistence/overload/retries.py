@@ -11,16 +11,12 @@ _ROUNDING: Final = 1e-9
 class RetryBudget:
     """Keeps the retries of a client from feeding an overload. Share one among all calls to a cluster.
 
-    A client that repeats each failed call twice triples its load just when the cluster has too much. With a budget,
-    each retry spends a token, and each success earns a part of one. So retries add at most that share to the load.
+    Each retry spends a token, and each success earns a part of one. So retries add at most that share to the load.
     Threads may share a budget too: a race miscounts a token at worst.
 
     Args:
         share: The tokens that a success earns.
         tokens_max: The tokens at the start, and the most that are saved. They cover a short outage.
-
-    Raises:
-        ValueError: `share` is not above 0, or `tokens_max` is below 1.
     """
 
     def __init__(self, share: float = 0.1, tokens_max: float = 100) -> None:

@@ -54,7 +54,6 @@ async def read_contents(store: Store, *, page: int = _PAGE, snapshots_max: int =
 
     Args:
         store: An open store. Nothing may be appended to it meanwhile.
-        page: The number of records per read.
         snapshots_max: The maximum number of snapshots to read for each stream.
     """
     status = {each.shard: each for each in await store.status()}

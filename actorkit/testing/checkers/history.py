@@ -250,9 +250,6 @@ class Recorder:
 
     An operation that is never completed has an unknown outcome. Within one microsecond, the order of these calls
     counts, so no ordering is lost on virtual time.
-
-    Args:
-        operations_max: The maximum number of operations.
     """
 
     def __init__(self, *, operations_max: int = 1_000_000) -> None:
@@ -283,12 +280,8 @@ class Recorder:
         """Records the start of a call.
 
         Args:
-            client: The caller's name.
             entity: The entity, as `type/id`.
             name: The command or query.
-            arguments: The arguments, in order.
-            at_us: The current time in microseconds.
-            key: The idempotency key, if any.
             command_id: The command's id in the journal, if known.
 
         Returns:

@@ -47,10 +47,6 @@ class Model(Protocol[S]):
     def step(self, state: S, operation: Operation) -> Collection[S]:
         """Applies one operation. Operations that were not executed are never passed in.
 
-        Args:
-            state: The state before the operation.
-            operation: The operation, with its outcome and reply.
-
         Returns:
             The possible states afterwards, or none if this reply is impossible. A rejection leaves the state unchanged.
             For `Outcome.UNKNOWN`, return every state that executing the operation could give; the checker covers the

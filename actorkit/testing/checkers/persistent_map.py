@@ -57,11 +57,7 @@ class _MapVersion:
 
 
 class PersistentMap(_MapVersion, Mapping[K, V]):
-    """An immutable, hashable mapping with cheap updates. Keys and values must be hashable.
-
-    Args:
-        items: The initial contents.
-    """
+    """An immutable, hashable mapping with cheap updates. Keys and values must be hashable."""
 
     __slots__ = ()
 

@@ -54,13 +54,9 @@ def check_serializable(
 
     Args:
         contents: The journal's contents, from which retention has removed nothing of these entities.
-        history: The recorded operations.
         model: One model for all entities, or a model for each entity type, as for `check_linearizable`. The replies
             of other types are compared with the journal only.
         refusals_decided_anew: The codes of rejections that are not stored, besides those that the models list.
-
-    Returns:
-        The violations.
     """
     operations = history.operations if isinstance(history, History) else tuple(history)
     models = model.values() if isinstance(model, Mapping) else [model]

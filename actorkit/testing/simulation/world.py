@@ -77,11 +77,6 @@ class World(Machines):
 
         Args:
             seed: Determines the whole run.
-            node: The program and settings of each node.
-            nodes: The number of nodes.
-            plan: The faults to inject.
-            store: The store's latencies and its number of partitions.
-            network: The network's latency.
             time_max_s: The virtual time after which the run counts as stuck.
             lines_kept: The number of trace lines that are kept for `report`.
             repeat: The command line that repeats this run, for reports.
@@ -99,12 +94,6 @@ class World(Machines):
 
     def run(self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
         """Starts the nodes and the fault plan, runs a scenario, and then discards the simulation.
-
-        Args:
-            story: An async function that takes the world.
-
-        Returns:
-            The result of `story`.
 
         Raises:
             SimulationEscape: The code used a real clock, socket, thread or file, even if it caught the error.

@@ -58,13 +58,9 @@ class Dependency(Generic[T]):
         return cast("T", await dependencies.get(self))
 
     def override(self, value: T) -> Override:
-        """Replace this dependency in one system, which then does not call the dependency's function.
+        """Return an item for `ActorSystem(dependencies=[...])`, whose steps then get `value`.
 
-        Args:
-            value: The value that the system's steps get. The system does not close it.
-
-        Returns:
-            An item for `ActorSystem(dependencies=[...])`.
+        That system never calls the dependency's function, and does not close the value.
         """
         return Override(self, value)
 
@@ -91,27 +87,10 @@ def dependency(provider: Callable[..., T], /) -> Dependency[T]: ...
 def dependency(provider: Callable[..., Any], /) -> Dependency[Any]:
     """Declare an object that steps share, such as an HTTP client or a database engine.
 
-    ::
-
-        @dependency
-        async def http() -> AsyncIterator[httpx.AsyncClient]:
-            async with httpx.AsyncClient() as client:
-                yield client
-
-        @step
-        async def fetch(url: str, client: httpx.AsyncClient = inject(http)) -> str:
-            return (await client.get(url)).text
-
     The function returns or yields the value, and may have ``inject`` parameters itself. Each system calls it once, when
     a step first needs the value. The code after ``yield`` runs when the system stops. If the function raises, the
     step's attempt fails, and the next attempt calls the function again. A plain ``def`` runs in a thread. The
     opening does not count against the ``timeout_s`` of the steps that wait for it.
-
-    Args:
-        provider: The function that returns or yields the value.
-
-    Returns:
-        A `Dependency`, to pass to `inject`.
 
     Raises:
         DeclarationError: The function needs arguments, or is wrapped in `@contextmanager`.
@@ -132,15 +111,6 @@ def inject(dependency: Dependency[T], /) -> T:
 
     The system that runs the step passes the value. The parameter is not stored, so adding or removing one does not
     affect open runs.
-
-    Args:
-        dependency: A function marked with `@dependency`.
-
-    Returns:
-        A marker to use as the parameter's default.
-
-    Raises:
-        DeclarationError: The argument is not a function marked with `@dependency`.
     """
     if not isinstance(cast("object", dependency), Dependency):
         raise DeclarationError(f"inject() takes a function marked with @dependency, not a {type(dependency).__name__}.")

@@ -58,16 +58,7 @@ Each maps to a pair: whether it is async, and its context manager.
 
 
 def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[None]], /) -> StepHook:
-    """Run a generator around each attempt of every step in this process.
-
-    ::
-
-        @step_hook
-        def scoped_session(attempt: StepAttempt) -> Iterator[None]:
-            try:
-                yield
-            finally:
-                Session.remove()
+    """Run a generator around each attempt of every step in this process. It must yield once.
 
     A plain `def` hook runs where the step runs: in the thread of a `def` step, and otherwise on the event loop. An
     `async def` hook runs on the event loop, outside of the plain ones. The step sees the context variables that a hook
@@ -75,15 +66,6 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
 
     The step's error is raised at the `yield`. A hook can replace it with another error, but cannot suppress it. An
     error from a hook counts as the step's own.
-
-    Args:
-        function: A generator function that takes a `StepAttempt` and yields once.
-
-    Returns:
-        The hook, which has a `remove` method.
-
-    Raises:
-        DeclarationError: The function is no generator, or does not take one argument.
     """
     name = getattr(function, "__qualname__", repr(function))
     if not inspect.isgeneratorfunction(function) and not inspect.isasyncgenfunction(function):

@@ -90,9 +90,6 @@ class Received(Generic[Q_co]):
     def reply(self: Received[Request[R]], reply: R) -> None:
         """Answer the request. The caller gets the reply once the run's progress so far is stored.
 
-        Args:
-            reply: A value of the type that the request's class declares.
-
         Raises:
             TypeError: The reply has another type or is too large.
             RuntimeError: The request already has an answer.
