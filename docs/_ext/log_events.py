@@ -37,25 +37,13 @@ def _name(node: ast.expr) -> str | None:
     return None
 
 
-def _in_module(tree: ast.Module) -> Iterator[tuple[str, set[str], set[str]]]:
-    calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call) and node.args]
-    for function in (node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)):
-        # A function may choose the level first: `write = _log.info if ... else _log.warning`.
-        chosen: dict[str, set[str]] = defaultdict(set)
-        for node in ast.walk(function):
-            if isinstance(node, ast.Assign):
-                chosen[ast.unparse(node.targets[0])].update(filter(None, map(_level, ast.walk(node.value))))
-        for call in (node for node in ast.walk(function) if isinstance(node, ast.Call) and node.args):
-            if not (levels := {level} if (level := _level(call.func)) else chosen.get(ast.unparse(call.func))):
-                continue
-            names = [call.args[0]]
-            if isinstance(call.args[0], ast.Name):
-                # The function's callers name the event.
-                callers = (each for each in calls if ast.unparse(each.func).rpartition(".")[2] == function.name)
-                names = [argument for caller in callers for argument in caller.args]
-            fields = {each.arg for each in call.keywords if each.arg not in (None, "exc_info")}
-            for name in filter(None, map(_name, names)):
-                yield name, levels, fields
+def _in_module(tree: ast.Module) -> Iterator[tuple[str, str, set[str]]]:
+    """Yield the name, the level and the fields of each call such as ``_log.warning("cluster.excluded", why=why)``."""
+    for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call) and node.args):
+        level = _level(call.func)
+        name = _name(call.args[0])
+        if level and name:
+            yield name, level, {each.arg for each in call.keywords if each.arg not in (None, "exc_info")}
 
 
 def in_the_source() -> dict[str, LogEvent]:
@@ -63,8 +51,8 @@ def in_the_source() -> dict[str, LogEvent]:
     for path in _PACKAGE.rglob("*.py"):
         source = path.read_text(encoding="utf-8")
         if "log." in source and not path.is_relative_to(_PACKAGE / "testing"):
-            for name, levels, fields in _in_module(ast.parse(source)):
-                events[name].levels |= levels
+            for name, level, fields in _in_module(ast.parse(source)):
+                events[name].levels.add(level)
                 events[name].fields |= fields
     return dict(sorted(events.items()))
 
@@ -78,7 +66,7 @@ def markdown() -> str:
     events, texts = in_the_source(), meanings()
     missing = sorted(texts.keys() - events.keys())
     if missing:
-        raise ValueError(f"docs/_ext/log_events.toml lists {missing}, which the source never logs. Remove them there.")
+        raise ValueError(f"docs/_ext/log_events.toml lists {missing}, which no call of a logger names.")
     rows = [
         (
             f"`{name}`",

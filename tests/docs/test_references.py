@@ -90,8 +90,6 @@ def test_every_metric_is_listed():
 def test_every_log_event_that_an_alert_or_a_guide_names_is_listed():
     page = log_events.markdown()
     assert "| `cluster.excluded` | warning | `hint`, `node`, `why` | " in page
-    assert "| `cluster.not_announced` | warning | `why` | " in page, "named by the caller of a logging function"
-    assert "| `workflow.version_lowered` | info, warning | " in page
     listed = log_events.meanings().keys()
     logged = log_events.in_the_source().keys()
     texts = [*GUIDES, (PROJECT / "deploy" / "monitoring" / "alerts.yaml").read_text()]
