@@ -70,6 +70,7 @@ _REPORTED_AS: Final = {
     "oldest.read_oldest": "read_stream",
     "snapshot_groups.save_snapshots": "save_snapshot",
     "tails.read_tails": "load_snapshots",
+    "skims.skim_logs": "read_logs",
     "scan.scan_streams": "streams",
     "members.list_members": "announce",
 }

@@ -1,13 +1,17 @@
-"""An event of a table with child rows costs the rows that it touches, in Python and in the database."""
+"""An event of a table costs the rows that it touches. A new table decodes few records of other entity types."""
 
 import pytest
 
 from actorkit import ActorSystem
+from actorkit.journal.sqlite import SqliteJournal
+from actorkit.projection import Projections
 from actorkit.projection.database.engine import engine_of
 from actorkit.projection.outputs import output_of
 from actorkit.projection.settings import ProjectionSettings
+from actorkit.testing.contract.kit import take_shards
 from tests.costs.counting import counted_calls
 from tests.projection.carts import Added, Cart, Filled, Line, Lines, Reduced, Removed, change
+from tests.projection.rare import Trail, Writer, sparse
 
 pytestmark = pytest.mark.thorough
 
@@ -47,3 +51,22 @@ async def test_an_event_for_all_children_grows_with_their_number(tmp_path, monke
     calls, instructions = await cost(tmp_path, 300, [Reduced(1)])
     assert calls <= 11 * few_calls
     assert instructions <= 11 * few_instructions
+
+
+async def decoded_for_a_new_table(path, records):
+    """Returns the number of records that a table of 100 events decodes in a journal of this size."""
+    store = SqliteJournal(path / f"{records}.db")
+    await store.open(4)
+    await take_shards(store, range(4))
+    await Writer(store).write(sparse(records, every=records // 100))
+    with counted_calls() as calls:
+        async with Projections(store, f"sqlite:///{path}/{records}-tables.db", [Trail]) as tables:
+            await tables.caught_up(Trail)
+    await store.close()
+    return sum(n for name, n in calls.items() if name.endswith("checked_record"))
+
+
+async def test_a_new_table_decodes_no_more_records_in_a_larger_journal(tmp_path):
+    few = await decoded_for_a_new_table(tmp_path, 4_000)
+    many = await decoded_for_a_new_table(tmp_path, 40_000)
+    assert 100 < many <= 1.1 * few

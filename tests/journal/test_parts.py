@@ -30,7 +30,7 @@ pytestmark = pytest.mark.thorough
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
 READS = {"scan", "bulk", "key_pages", "oldest", "tails", "snapshot_groups"}
 MEMORY = REQUIRED | READS | {"removals", "removed_ids", "promises", "run_attributes", "fences", "sink_names"}
-DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion", "token_salt"}
+DURABLE = MEMORY | {"skims", "gap_tables", "maintenance", "archive", "browser", "row_deletion", "token_salt"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]
 METHODS = [name for name in FLAT if inspect.isfunction(getattr(Store, name))]
 

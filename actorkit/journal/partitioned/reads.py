@@ -42,7 +42,7 @@ class PartitionedRecent:
 
 
 class PartitionedLog:
-    """The ``Log``, ``BulkReads``, ``KeyPages`` and ``StreamScan`` of a partitioned journal."""
+    """The ``Log``, ``BulkReads``, ``KeyPages``, ``LogSkims`` and ``StreamScan`` of a partitioned journal."""
 
     def __init__(self, partitions: Partitions) -> None:
         self._partitions = partitions
@@ -63,6 +63,16 @@ class PartitionedLog:
             ranges, self._partitions.of_shard, lambda parts, some: parts.log.read_logs({n: ranges[n] for n in some})
         )
         return sorted(found, key=lambda record: record.shard)
+
+    async def skim_logs(
+        self, ranges: Mapping[int, tuple[int, int]], prefixes: Sequence[str], *, stored: int, limit: int
+    ) -> list[Recorded]:
+        partition = self._partitions.of_shard(min(ranges))
+        if partition.parts.skims is None:
+            return []
+        return await partition.call(
+            lambda parts: required(parts.skims).skim_logs(ranges, prefixes, stored=stored, limit=limit)
+        )
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         def read(partition: Partition, some: list[str]) -> Awaitable[list[StreamStart]]:

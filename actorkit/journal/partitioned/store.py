@@ -49,6 +49,7 @@ class PartitionedStore(ComposedStore):
             log=log,
             recent=PartitionedRecent(partitions),
             scan=log,
+            skims=log,
             bulk=log,
             key_pages=log,
             outbox=self.messages,

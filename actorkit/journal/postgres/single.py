@@ -132,6 +132,7 @@ class SingleStore(ComposedStore):
             snapshots=snapshots,
             snapshot_groups=snapshots,
             tails=recent,
+            skims=recent,
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=self._members,
             fences=self._members,

@@ -9,6 +9,7 @@ Python's own time.
 
 from __future__ import annotations
 
+import json
 import struct
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -129,6 +130,19 @@ _READ_LOG = f"{_RECORD} WHERE record.log > ? AND record.log <= ? ORDER BY record
 _READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} WHERE row IN (
     SELECT row FROM wanted CROSS JOIN record ON log > first AND log <= last WHERE NOT {_IS_SMALL})"""  # noqa: S608
 
+_SKIM_LOGS = f"""
+    WITH wanted(first, last) AS MATERIALIZED (
+        SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?1)),
+    seen(first, log, type, sequence, prefix) AS (
+        SELECT first, log, type, sequence, substr(name, 1, instr(name, '/'))
+        FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream),
+    kind(first, last, records) AS MATERIALIZED (
+        SELECT min(log), max(log), count(*) FROM seen GROUP BY first, prefix, type, sequence IS NULL,
+            CASE WHEN log = first + 1 OR prefix IN (SELECT value FROM json_each(?2)) THEN log END)
+    SELECT json_group_array(first), (SELECT total(records) FROM kind)
+    FROM (SELECT first FROM kind UNION SELECT max(last) FROM kind GROUP BY last >> {POSITION_BITS})"""  # noqa: S608
+"""Selects the records of ``LogSkims``, and counts all. Each record that must be returned is a kind of its own."""
+
 _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key IS NOT NULL AND record.time_us >= ?"
 
 _NULLS = ", ".join(["NULL"] * (len(Recorded.__struct_fields__) + 1))
@@ -189,7 +203,7 @@ _outcomes = msgspec.json.Decoder(list[tuple[int, str, int, int, str, int | None]
 
 
 class SqliteLog:
-    """The ``DatabaseLog`` and the ``StreamScan`` of a SQLite store. It never reads the archive."""
+    """The ``DatabaseLog``, ``LogSkims`` and ``StreamScan`` of a SQLite store. It never reads the archive."""
 
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
@@ -211,8 +225,24 @@ class SqliteLog:
         return list(map(recorded, rows))
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
-        wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
-        keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
+        return await self._read_between(_ends_of(ranges))
+
+    async def skim_logs(
+        self, ranges: Mapping[int, tuple[int, int]], prefixes: Sequence[str], *, stored: int, limit: int
+    ) -> list[Recorded]:
+        if "\0" in "".join(prefixes):
+            return []  # SQLite's JSON text ends there.
+        asked = json.dumps(_ends_of(ranges)), json.dumps(prefixes)
+        ((chosen, count),) = await self._database.read(_SKIM_LOGS, asked)
+        logs: list[int] = json.loads(chosen)
+        if count != stored or len(logs) > limit:
+            return []
+        records = await self._read_between([(log - 1, log) for log in logs])
+        if len(records) < len(logs):
+            return []  # Some were archived or removed between the two reads.
+        return records
+
+    async def _read_between(self, keys: Sequence[tuple[int, int]]) -> list[Recorded]:
         records: list[Recorded] = []
         for _, statement, parameters in look_up(_READ_LOGS, keys):
             records += records_of((await self._read_records(statement, tuple(parameters)))[0])
@@ -313,6 +343,12 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
         payloads = [payloads[number] for number in order]
         checksums = [checksums[number] for number in order]
     return checked_page(stream, EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head), checksums)
+
+
+def _ends_of(ranges: Mapping[int, tuple[int, int]]) -> list[tuple[int, int]]:
+    """Return each range in values of the column ``log``."""
+    wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
+    return [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
 
 
 def records_of(row: Sequence[Any]) -> list[Recorded]:

@@ -107,6 +107,7 @@ class SqliteJournal(ComposedStore):
             key_pages=log,
             recent=recent,
             scan=recent,
+            skims=recent,
             outbox=SqliteOutbox(database),
             runs=SqliteRuns(database),
             run_attributes=SqliteRunAttributes(database),

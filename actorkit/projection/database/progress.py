@@ -162,7 +162,7 @@ async def move_cursors(db: AsyncConnection, batches: Mapping[Progress, Sequence[
     rows = [
         (progress.name, progress.version, shard, after.position, last.position, last.digest_column, last.mover(token))
         for progress, pages in batches.items()
-        for shard, after, last, _ in pages
+        for shard, after, last, _, _ in pages
     ]
     if db.dialect.name == "postgresql":
         await db.exec_driver_sql(_MOVE_IN_POSTGRES, tuple([*map(str, column)] for column in zip(*rows, strict=True)))

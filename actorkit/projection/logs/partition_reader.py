@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
@@ -27,13 +27,14 @@ class PartitionReader:
         partitions: int,
         mark_of: Callable[[int], object] = lambda _: object(),
         shared: SharedReads | None = None,
+        prefixes: Collection[str] = (),
     ) -> None:
         """A partition in which nothing was found is read again only when its cursors or its ``mark_of`` change."""
         self._mark_of = mark_of
         self._marks: dict[int, object] = {}
         """The cursors and the mark of each partition before its last read, unless that has failed or found records."""
         self._records_max = records_max
-        self._readers = [ShardReader(store, records_max, shared) for _ in range(partitions)]
+        self._readers = [ShardReader(store, records_max, shared, prefixes) for _ in range(partitions)]
         self._reads: dict[int, asyncio.Task[list[Page]]] = {}
         self._retry_at_s = [0.0] * partitions
         self.problems: dict[int, str] = {}

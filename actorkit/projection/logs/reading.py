@@ -2,22 +2,30 @@
 
 Every read begins with the record at the cursor, so a journal that was restored, or that lost commits in a fail-over, is
 noticed even after it has grown past the cursor again. Records that retention has removed are skipped.
+
+A projection that is far behind, and needs few of the records, *skims* the logs: the database leaves out the records of
+other entity types. It keeps the first of each kind, by which the projection notes what it has skipped. It also counts
+all records, so a range with a lost or archived record is read in full.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import Gap, gaps_in
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Recorded, ShardStatus, Store
+from actorkit.journal.removal import Gap, Gaps, gaps_in
 from actorkit.projection.logs.cursors import BrokenLog, Cursor, check_record, check_removed, digest_of
 from actorkit.projection.logs.shared_reads import SharedReads
+
+_STRETCH_MAX: Final = 8
+"""The most batches that one skim covers. Other reads of a SQLite journal wait for it."""
 
 
 class Page(NamedTuple):
@@ -27,6 +35,8 @@ class Page(NamedTuple):
     after: Cursor
     last: Cursor
     records: list[Recorded]
+    skimmed_for: tuple[str, ...] = ()
+    """If not empty, only the streams with these prefixes have all their records here."""
 
 
 async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[int, int]:
@@ -62,19 +72,63 @@ async def read_pages(
 async def _read_pages(
     store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int], reads: SharedReads | Store
 ) -> list[Page]:
-    ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
+    ranges = _ranges(cursors, until)
     read: Sequence[Recorded] = []
     if ranges:
         read = await reads.read_logs(ranges)
-    found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
+    found = _by_shard(read)
     short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
     gaps = await gaps_in(store, short)
+    if store.capabilities.gapless_positions:
+        for shard, ends in short.items():
+            positions = (each.position for each in found.get(shard, ()))
+            _check_complete(shard, cursors[shard], gaps.first_lost(shard, *ends, positions))
+    return await _pages_of(store, cursors, until, found, gaps)
+
+
+async def _skim_pages(
+    store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int], prefixes: tuple[str, ...], limit: int
+) -> list[Page]:
+    """Does ``read_pages`` for some entity types. Returns nothing if the ranges must be read in full."""
+    skims = parts_of(store).skims
+    if skims is None or not until:
+        return []
+    ranges = _ranges(cursors, until)
+    # The gaps come first. A record that is removed in between then counts as missing, and cannot hide another.
+    gaps = await gaps_in(store, ranges)
+    stored = sum(end - start for start, end in ranges.values())
+    for shard, (start, end) in ranges.items():
+        stored -= sum(min(gap.last, end) - max(gap.first - 1, start) for gap in gaps.within(shard, start, end))
+    read = await skims.skim_logs(ranges, prefixes, stored=stored, limit=limit)
+    if not read:
+        return []
+    try:
+        pages = await _pages_of(store, cursors, until, _by_shard(read), gaps)
+    except BrokenLog:
+        return []  # `read_pages` tells a broken log from a fail-over.
+    return [page._replace(skimmed_for=prefixes) for page in pages]
+
+
+def _ranges(cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> dict[int, tuple[int, int]]:
+    return {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
+
+
+def _by_shard(records: Sequence[Recorded]) -> dict[int, list[Recorded]]:
+    return {shard: list(some) for shard, some in groupby(records, attrgetter("shard"))}
+
+
+async def _pages_of(
+    store: Store,
+    cursors: Mapping[int, Cursor],
+    until: Mapping[int, int],
+    found: Mapping[int, list[Recorded]],
+    gaps: Gaps,
+) -> list[Page]:
+    """Checks that the records which were ``found`` continue from the cursors. Raises ``BrokenLog``."""
     pages: list[Page] = []
     removed: dict[int, Gap] = {}
-    for shard, (start, end) in ranges.items():
+    for shard, end in until.items():
         cursor, records = cursors[shard], found.get(shard, [])
-        if store.capabilities.gapless_positions and shard in short:
-            _check_complete(shard, cursor, gaps.first_lost(shard, start, end, (each.position for each in records)))
         before = records.pop(0) if records and records[0].position == cursor.position else None
         if 0 < cursor.position == cursor.digested:
             if before is None and (gap := gaps.at(shard, cursor.position)) is not None:
@@ -130,7 +184,13 @@ class ShardReader:
     problems: Mapping[int, str] = MappingProxyType({})
     """As for ``PartitionReader``. This reader waits for all its shards, and raises its errors."""
 
-    def __init__(self, store: Store, records_max: int, shared: SharedReads | None = None) -> None:
+    def __init__(
+        self, store: Store, records_max: int, shared: SharedReads | None = None, prefixes: Collection[str] = ()
+    ) -> None:
+        """With ``prefixes``, the reader may skim for the streams that have them. The caller may add more later."""
+        self._prefixes = prefixes
+        self._stretch = 1
+        """The number of batches that the next read covers. If that is more than one, it skims."""
         self._store = store
         self._shared = shared
         self.records_max = records_max
@@ -166,14 +226,39 @@ class ShardReader:
             return []
 
     async def _read(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
-        left, until = self.records_max, dict[int, int]()
         statuses = await (self._shared or self._store).status(shards)
         behind = [each for each in statuses if each.head > cursors[each.shard].position]
-        for status in sorted(behind, key=lambda each: (each.shard < self._first, each.shard)):
+        behind.sort(key=lambda each: (each.shard < self._first, each.shard))
+        prefixes = tuple(self._prefixes)
+        pages: list[Page] = []
+        stretch = self._stretch
+        self._stretch = 1  # A skim that times out on a slow database is not repeated.
+        if stretch > 1:
+            until = self._ends(behind, cursors, stretch)
+            pages = await _skim_pages(self._store, cursors, until, prefixes, self.records_max)
+        if not pages:
+            stretch = 1
+            pages = await read_pages(self._store, cursors, self._ends(behind, cursors, stretch), self._shared)
+        self._stretch = self._next_stretch(stretch, pages, prefixes)
+        return pages
+
+    def _next_stretch(self, stretch: int, pages: Sequence[Page], prefixes: tuple[str, ...]) -> int:
+        """Aims at half a batch of needed records. It at most doubles, so a skim that fails wastes little."""
+        passed = sum(page.last.position - page.after.position for page in pages)
+        if not prefixes or passed < stretch * self.records_max:
+            return 1
+        needed = len([each for page in pages for each in page.records if each.stream.startswith(prefixes)])
+        return max(1, min(passed // (2 * needed + 1), 2 * stretch, _STRETCH_MAX))
+
+    def _ends(self, behind: Sequence[ShardStatus], cursors: Mapping[int, Cursor], stretch: int) -> dict[int, int]:
+        """Returns the position up to which each shard is read next."""
+        left = stretch * self.records_max
+        until: dict[int, int] = {}
+        for status in behind:
             if left <= 0:
                 break
             after = cursors[status.shard].position
             until[status.shard] = min(status.head, after + left)
             left -= until[status.shard] - after
             self._first = status.shard + 1
-        return await read_pages(self._store, cursors, until, self._shared)
+        return until

@@ -59,6 +59,10 @@ _SPLIT_CHECKS: Final = 10
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
 
 
+class _LacksRecords(Exception):
+    """A skim has left out records that the batch turns out to need. The batch is rolled back, and read again."""
+
+
 class Projector:
     """Runs one version of a projection."""
 
@@ -70,6 +74,10 @@ class Projector:
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
         self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
+        self._prefixes: set[str] = set()
+        """The streams for which the reader skims. A sink's reader does not, because a sink splits its pages."""
+        if output.telling is None:
+            self._prefixes = {f"{type}/" for type in output.sources.types}
         self.health = Health(source, progress, self._letters, output, settings.letters_max, self._shards)
         self._doubtful: dict[int, int] = {}
         """The position of each shard that was behind at the last look, and may lack a projector."""
@@ -101,9 +109,11 @@ class Projector:
         """Projects until ``close`` is called."""
         self._feed = feed
         store, records_max = self._source.store, self._settings.events_max
-        self._reader = ShardReader(store, records_max, feed.reads)
+        self._reader = ShardReader(store, records_max, feed.reads, self._prefixes)
         if (partitions := partition_count(store)) > 1:
-            self._reader = PartitionReader(store, records_max, partitions, self._source.mark_of, feed.reads)
+            self._reader = PartitionReader(
+                store, records_max, partitions, self._source.mark_of, feed.reads, self._prefixes
+            )
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
         self._source.open()
@@ -262,7 +272,10 @@ class Projector:
         pages = await self._read()
         if not pages:
             return False
-        self._moved(await self._store(pages))
+        try:
+            self._moved(await self._store(pages))
+        except _LacksRecords:
+            return True
         return self._reader.has_more
 
     async def _read(self, unstored: Sequence[Page] = ()) -> list[Page]:
@@ -314,12 +327,26 @@ class Projector:
         waiting: dict[str, int] = {}
         if moved.may_have_letters:
             waiting = await self._letters.waiting(db)
+        self._check_skims(moved.pages, waiting)
         foreign = self._letters.foreign
         batch = self._letters.sort(records, waiting)
         failures = {**batch.foreign, **await self._traced.take(db, batch.wanted, is_shared=is_shared)}
         await self._letters.add(db, failures.values())
         await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
         self._is_slow = asyncio.get_running_loop().time() - began_s > SHARE_MAX_S
+
+    def _check_skims(self, pages: Sequence[Page], waiting: Mapping[str, int]) -> None:
+        """Raises ``_LacksRecords`` if a record that stands for its kind is not one to skip."""
+        lacking: set[str] = set()
+        for page in pages:
+            if page.skimmed_for:
+                for record in page.records:
+                    is_kept = self._letters.is_foreign(record) or record.stream in waiting
+                    if is_kept and not record.stream.startswith(page.skimmed_for):
+                        lacking.add(record.stream.partition("/")[0] + "/")
+        if lacking:
+            self._prefixes.update(lacking)
+            raise _LacksRecords
 
     async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> Moved:
         moves = await move_cursors(db, {self._progress: [*map(self._with_evidence, pages)]})
@@ -346,7 +373,8 @@ class Projector:
                 else:
                     anchor = digest_of(record)
                 break
-        return Page(page.shard, page.after, Cursor(position, digest, epoch, stamp, anchor, ahead), page.records)
+        last = Cursor(position, digest, epoch, stamp, anchor, ahead)
+        return Page(page.shard, page.after, last, page.records, page.skimmed_for)
 
     def _warn_of_removal(self, pages: Sequence[Page]) -> None:
         """Retention does not wait for projections. Warns once if it may have removed events before they were read."""

@@ -482,6 +482,19 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         await groups.save_snapshots([StoredSnapshot(*each, 100, b"state") for each in sequences.items()], keep=2)
         assert [stream for stream in sequences if await store.load_snapshots(stream)] == ["pool/a"]
 
+    async def test_a_skim_has_some_entity_types_and_the_first_record_of_each_other_kind(self, store: Store) -> None:
+        skims = parts_of(store).skims
+        if skims is None:
+            return
+        streams = ["b/1", "b/2", "b/3", "é🙂/\0", "é🙂x/1", "é🙂x/2", "é🙂/a/b", "b/4", "b/5"]
+        for stream in streams:
+            await store.append([some_append(0, stream=stream)])
+        log = await store.read_logs({0: (0, 9)})
+        expected = [record for record in log if record.stream not in ("b/3", "é🙂x/2", "b/4")]
+        assert await skims.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=6) == expected
+        assert await skims.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=5) == []
+        assert await skims.skim_logs({0: (0, 10)}, ["é🙂/"], stored=10, limit=9) == []
+
     async def test_tails_have_what_the_single_reads_return(self, store: Store) -> None:
         tails = parts_of(store).tails
         if tails is None:

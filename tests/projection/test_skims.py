@@ -1,0 +1,178 @@
+"""A projection that is behind has the database leave out other entity types, and ends as if it had read them."""
+
+import random
+import sqlite3
+from contextlib import asynccontextmanager, closing
+
+import pytest
+import sqlalchemy as sa
+
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.projection import Projection, Projections, ProjectionSettings, ProjectionStopped, on
+from actorkit.projection.database.kept import CURSOR, LETTER, SKIPPED, STATE
+from actorkit.projection.logs import reading
+from actorkit.projection.logs.cursors import Cursor
+from actorkit.testing.contract.kit import take_shards
+from tests.archive.kit import archive_until, remove
+from tests.projection.boxes import Other, Put, ask
+from tests.projection.pools import Pool, Reserved
+from tests.projection.rare import BOX, Trail, Writer, sparse
+from tests.support.tiers import slow_after
+from tests.support.waiting import PATIENCE_S
+
+pytestmark = pytest.mark.thorough
+
+SHARDS = 3
+SMALL = ProjectionSettings(events_max=40)
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+async def store(request, tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    if request.param == "postgresql":
+        server = request.getfixturevalue("postgres")
+        url = f"{server.url}&schema={server.new_schema()}"
+    store = journal_from_url(url)
+    await store.open(SHARDS)
+    await take_shards(store, range(SHARDS))
+    yield store
+    await store.close()
+
+
+on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+
+
+@pytest.fixture
+def skimmed(monkeypatch):
+    """The pages that skims have returned."""
+    pages = []
+    skim = reading._skim_pages
+
+    async def noting(*arguments):
+        found = await skim(*arguments)
+        pages.extend(found)
+        return found
+
+    monkeypatch.setattr(reading, "_skim_pages", noting)
+    return pages
+
+
+@asynccontextmanager
+async def caught_up(store, file, settings=SMALL):
+    async with Projections(store, f"sqlite:///{file}", [Trail], settings=settings) as tables:
+        await tables.caught_up(Trail, deadline_s=PATIENCE_S)
+        yield tables
+
+
+async def trails(tables):
+    return dict(await ask(tables, "SELECT id, numbers FROM rare_trail"))
+
+
+async def bookkeeping(tables):
+    """Returns the skip marks and the cursors."""
+    async with tables.engine.connect() as db:
+        marks = {each for each in await db.scalar(sa.select(STATE.c.events)) if each.startswith(SKIPPED)}
+        rows = await db.execute(sa.select(CURSOR))
+        return marks, {row.shard: Cursor.parse(row.position, row.digest, row.mover) for row in rows}
+
+
+def random_records(rng):
+    """Stretches in which boxes are absent, rare or frequent. Some kinds occur only once."""
+    records = []
+    for share in [0, *rng.choices([0, 0, 0.01, 0.05, 0.8], k=7)]:
+        for _ in range(rng.randrange(150, 300)):
+            if rng.random() < share:
+                records.append((BOX, rng.randrange(9), rng.choice([Put.event_name, Other.event_name, ""])))
+            elif rng.random() < 0.02:
+                records.append((rng.choice([f"{BOX}es", "rare"]), rng.randrange(9), f"Once{len(records)}"))
+            else:
+                records.append(("crowd", rng.randrange(20), rng.choice([Put.event_name, "Came", ""])))
+    return records
+
+
+@pytest.mark.parametrize("seed", slow_after(4, range(40), long_after=8))
+async def test_rows_marks_and_cursors_are_those_of_a_full_read(store, tmp_path, skimmed, seed):
+    rng = random.Random(seed)
+    writer = Writer(store)
+    await writer.write(random_records(rng))
+    if seed % 2:
+        for id in rng.sample(range(20), 8):
+            await remove(store, f"crowd/{id}", shard=id % SHARDS, before=rng.choice([None, 20]))
+    if seed % 4 > 1:
+        await archive_until(store, tmp_path / "cold", rng.randrange(writer.count // 2))
+    async with caught_up(store, tmp_path / "full.db", ProjectionSettings(events_max=10_000)) as tables:
+        expected = await bookkeeping(tables)
+    assert not skimmed
+    async with caught_up(store, tmp_path / "skimmed.db") as tables:
+        assert await trails(tables) == writer.trails
+        assert await bookkeeping(tables) == expected
+    assert skimmed
+    assert max(len(page.records) for page in skimmed) <= SMALL.events_max
+
+
+async def test_a_skim_passes_what_retention_has_removed(store, tmp_path, skimmed):
+    writer = Writer(store)
+    await writer.write(sparse(1500))
+    await remove(store, "crowd/603")
+    gap, *_ = await store.read_gaps({0: (0, 1500)})
+    async with caught_up(store, tmp_path / "tables.db") as tables:
+        assert await trails(tables) == writer.trails
+    assert any(page.shard == 0 and page.after.position < gap.first <= page.last.position for page in skimmed)
+
+
+@on_sqlite
+async def test_a_lost_record_stops_the_table(store, tmp_path, skimmed):
+    await Writer(store).write(sparse(1500))
+    with closing(sqlite3.connect(tmp_path / "journal.db")) as db, db:
+        db.execute("DELETE FROM record WHERE time_us = 1001")
+    with pytest.raises(ProjectionStopped, match="gap"):
+        async with caught_up(store, tmp_path / "tables.db"):
+            pass
+    assert skimmed
+
+
+class Earlier(Projection, name="skimmed"):
+    rows = sa.Table("skimmed", sa.MetaData(), sa.Column("number", sa.Integer))
+
+    @on(Put)
+    async def put(self, event: Put, db) -> None:
+        await db.execute(self.rows.insert().values(number=event.number))
+
+
+class Later(Earlier, name="skimmed"):
+    @on(Reserved)
+    async def reserved(self, event: Reserved, db) -> None: ...
+
+
+async def test_the_events_of_another_release_become_dead_letters(store, tmp_path, skimmed):
+    url = f"sqlite:///{tmp_path}/tables.db"
+    pool = entity_type_of(Pool).name
+    async with Projections(store, url, [Later()]):
+        pass
+    await store.open(None)
+    await Writer(store).write([*sparse(1200), *[(pool, id, Reserved.event_name) for id in range(30)]])
+    earlier = Earlier()
+    async with Projections(store, url, [earlier], settings=SMALL) as tables:
+        await tables.caught_up(earlier, deadline_s=PATIENCE_S)
+        letters = await ask(tables, f"SELECT stream FROM {LETTER.name}")
+        assert {stream.decode() for (stream,) in letters} == {f"{pool}/{id}" for id in range(30)}
+        assert await ask(tables, "SELECT number FROM skimmed ORDER BY 1") == [(n,) for n in range(1, 1200, 100)]
+    assert any(page.skimmed_for == (f"{BOX}/",) and page.records[-1].stream.startswith(pool) for page in skimmed)
+
+
+@on_sqlite
+async def test_the_table_advances_although_each_skim_fails(store, tmp_path, monkeypatch):
+    failures = []
+
+    async def fail(*_):
+        failures.append(1)
+        raise JournalUnavailable("The read has timed out.")
+
+    monkeypatch.setattr(reading, "_skim_pages", fail)
+    writer = Writer(store)
+    await writer.write(sparse(300))
+    async with caught_up(store, tmp_path / "tables.db") as tables:
+        assert await trails(tables) == writer.trails
+    assert failures
