@@ -146,7 +146,7 @@ def configure_for_production(site):
 
 
 def check_prometheus(site):
-    site.shell(block(PRODUCTION, "sh", "journal token"))
+    site.shell(block(PRODUCTION, "sh", "journal token --config"))
     shutil.copy(RULES, site.directory)
     (site.directory / "prometheus.yaml").write_text(block(PRODUCTION, "yaml"))
     promtool("check", "config", site.directory / "prometheus.yaml")
