@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import msgspec
 
-from actorkit._base.ids import shard_of
+from actorkit._base.ids import NodeId, shard_of
 from actorkit.clock import SystemClock, SystemRandomness
 from actorkit.journal.protocols import ShardStatus, Store, StreamStart
 from actorkit.persistence import published
@@ -122,6 +122,7 @@ class Node:
         self.model = ReadModel(
             cast(Store, _Records(owners)),
             cast(FirstReplays, None),  # No entity is replayed.
+            node=NodeId(name, "first"),
             persistence=PersistenceSettings(),
             settings=settings,
             clock=SystemClock(),
