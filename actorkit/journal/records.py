@@ -715,6 +715,15 @@ class Removal(NamedTuple):
     """
 
 
+class Beginning(NamedTuple):
+    """How old a stream's oldest records are. Retention skips a stream if none of them can be removed yet."""
+
+    sequence: int
+    """The sequence of the first event that is not removed, or 0."""
+    key_us: int
+    """The time of the oldest record with an idempotency key, or 0."""
+
+
 class OldestQuery(NamedTuple):
     """The conditions of ``read_oldest``. An event is *plain* if it has no key, and meets the first three."""
 

@@ -51,6 +51,12 @@ class Link(ShardedActor, name="growth-link", idle=timedelta(hours=1)):
         await asyncio.sleep(0)
 
 
+class Tab(ShardedActor[Reading], name="growth-tab", idle=timedelta(hours=1)):
+    @query
+    def value(self) -> int:
+        return self.state.value
+
+
 def at_two_sizes(scenario, small):
     counts = []
     for size in (small, 10 * small):
@@ -181,3 +187,45 @@ async def test_a_node_looks_for_no_states_in_a_partition_in_which_it_has_no_shar
     assert listings[other] == 0
     await asyncio.sleep(150)
     assert len(await owner.store.read_stream(f"growth-meter/{id}", after=0, limit=100)) == 1
+
+
+async def new_tabs(systems, count):
+    operations = Counter()
+    system = await systems(Tab, journal=counting_journal(operations))
+    assert await system.get(Tab, "first").value() == 0
+    await asyncio.sleep(60)
+    operations.clear()
+    assert await asyncio.gather(*(system.get(Tab, str(id)).value() for id in range(count))) == [0] * count
+    await asyncio.sleep(60)
+    return {"commits": operations["append"], "reads of one entity": operations["read_stream"]}
+
+
+def test_new_stored_actors_share_their_commits_and_need_no_read_of_their_own():
+    small, large = at_two_sizes(new_tabs, 20)
+    assert 0 < large["commits"] <= 10
+    assert_no_growth(small, large, "reads of one entity")
+
+
+async def inherited_meters(systems, count):
+    operations = Counter()
+    journal = counting_journal(operations)
+    first = await systems(Meter, journal=journal)
+    for key in "ab":
+        meters = [first.get(Meter, str(id)) for id in range(count)]
+        await asyncio.gather(*(meter.add.options(idempotency_key=key)() for meter in meters))
+    await asyncio.sleep(60)
+    await first.stop()
+
+    second = await systems(Meter, journal=journal)
+    assert await second.get(Meter, "0").value() == 2
+    operations.clear()
+    await second.retention.sweep()
+    return operations
+
+
+def test_a_new_node_reads_no_records_of_entities_that_only_wait_for_their_keys():
+    small, large = at_two_sizes(inherited_meters, 20)
+    assert large["read_oldest"] == 0
+    assert large["read_outcomes"] == 0
+    assert small["read_beginnings"] > 0
+    assert_no_growth(small, large, "read_beginnings", "read_origins")

@@ -18,7 +18,9 @@ from actorkit.journal.sqlite import removal as sqlite_removal
 from actorkit.journal.sqlite.oldest import _READ_OLDEST as SQLITE_READ
 from actorkit.journal.sqlite.statements import look_up
 from actorkit.persistence.extension.stream_starts import STATE_RECORD
+from actorkit.readmodel.recovery.checkpoint_writer import CheckpointWriter
 from actorkit.sharding.retention.latest_states import StateSweeper
+from actorkit.sharding.retention.trimming import Trimmer
 from actorkit.testing.forwarding import ForwardingStore
 from tests.sharding.retention.kit import faults_of
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
@@ -76,6 +78,54 @@ async def test_a_sweep_of_many_entities_with_keys_takes_one_read_and_one_commit(
         assert store.counts["remove_records"] == 1
         assert await versions(store, "599") == [3]
         assert await faults_of(store) == []
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_a_new_owner_reads_only_the_entities_that_have_a_record_to_remove(database, monkeypatch):
+    async with ActorSystem(database.url, shards=4, operations="") as first:
+        await add(first, 60, "ab")
+        await sweep_states(first)
+        # The node ends without a last sweep, as in a crash.
+        await first.retention.close()
+        first.retention._sweepers.clear()
+        await add(first, 2, "c")
+
+    planned = []
+    next_states = Trimmer.next_states
+
+    async def noted(trimmer, shard, epoch, oldest, *args, **options):
+        planned.append(oldest.events[0].stream)
+        return await next_states(trimmer, shard, epoch, oldest, *args, **options)
+
+    monkeypatch.setattr(Trimmer, "next_states", noted)
+    async with ActorSystem(database.url, entities=[Counter], operations="") as second:
+        await second.served()
+        await second.get(Counter, "0").read()
+        await sweep_states(second)
+        assert sorted(planned) == ["state.counter/0", "state.counter/1"]
+        assert await versions(second.store, "0") == [3]
+        assert await versions(second.store, "1") == [3]
+
+
+async def test_inherited_keys_expire_and_are_not_read_before(actor_system):
+    store = Counting(MemoryJournal())
+    first = await actor_system(Counter, journal=store, settings=HOUR_OF_KEYS)
+    await add(first, 40, "ab")
+    await asyncio.sleep(60)
+    await first.stop()
+
+    second = await actor_system(Counter, journal=store, settings=HOUR_OF_KEYS)
+    await second.get(Counter, "0").read()
+    store.counts.clear()
+    await second.retention.sweep()
+    assert store.counts["oldest.read_oldest"] == 0
+    assert store.counts["read_outcomes"] == 0
+    assert await store.count_keys("state.counter/39", since_us=0) == 2
+
+    await asyncio.sleep(4200)
+    assert await store.count_keys("state.counter/39", since_us=0) == 0
+    assert await faults_of(store) == []
 
 
 @pytest.mark.asyncio
@@ -236,3 +286,27 @@ async def test_a_damaged_state_keeps_the_one_before_it_and_stops_no_other_entity
         await sweep_states(system)
         assert await versions(system.store, "0") == [1, 2]
         assert system.counters.records_removed == 4
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("sweeps_on_demand")
+@pytest.mark.parametrize("states", [1, 5])
+@pytest.mark.parametrize("then", [0, 7])
+async def test_the_copies_of_a_deleted_state_are_erased_once(journal, monkeypatch, states, then):
+    erased = []
+
+    async def erase(writer, stream, sequence):
+        erased.append((stream, sequence))
+
+    monkeypatch.setattr(CheckpointWriter, "erase", erase)
+    async with ActorSystem(journal, shards=1, operations="") as system:
+        counter = system.get(Counter, "a")
+        for _ in range(states):
+            await counter.add(1)
+        await counter.close(then=then)
+        await sweep_states(system)
+        assert erased == [("state.counter/a", states + 1)]
+        await counter.add(1)
+        await sweep_states(system)
+        assert len(await versions(journal, "a")) == 1
+        assert len(erased) == 1

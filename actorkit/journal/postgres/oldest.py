@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from actorkit.journal.engine.oldest import fill_oldest
@@ -11,7 +11,7 @@ from actorkit.journal.postgres.checksums import CRC
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import recorded
 from actorkit.journal.postgres.names import stored_name, stored_names
-from actorkit.journal.records import Oldest, OldestQuery, Recorded
+from actorkit.journal.records import Beginning, Oldest, OldestQuery, Recorded
 
 _OWN: Final = "record WHERE record.stream = stream.id"
 _READ_OLDEST: Final = f"""
@@ -50,6 +50,12 @@ _READ_OLDEST: Final = f"""
 
 Records without an event have a null sequence, which comes first in descending order.
 """
+_READ_BEGINNINGS: Final = f"""
+    SELECT wanted.name, coalesce((SELECT sequence FROM {_OWN} AND sequence > 0 ORDER BY sequence LIMIT 1), 0),
+        coalesce((SELECT time_us FROM {_OWN} AND key IS NOT NULL ORDER BY time_us LIMIT 1), 0)
+    FROM unnest($1::bytea[]) AS wanted(name)
+    CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = wanted.name LIMIT 1) AS stream
+    WHERE (SELECT true FROM archived WHERE archived.stream = stream.id LIMIT 1) IS NULL"""  # noqa: S608
 
 
 class PostgresOldest:
@@ -78,3 +84,7 @@ class PostgresOldest:
                 too_large.append(stream)
         fill_oldest(found, records, too_large)
         return found
+
+    async def read_beginnings(self, streams: Sequence[str]) -> dict[str, Beginning]:
+        rows = await self._read(_READ_BEGINNINGS, stored_names(streams))
+        return {name.decode(): Beginning(sequence, key_us) for name, sequence, key_us in rows}

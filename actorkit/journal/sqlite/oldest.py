@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from actorkit.journal.engine.oldest import fill_oldest
 from actorkit.journal.engine.positions import POSITION_MASK
-from actorkit.journal.records import Oldest, OldestQuery
+from actorkit.journal.records import Beginning, Oldest, OldestQuery
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.log import RECORDS, records_of
 from actorkit.journal.sqlite.statements import look_up
@@ -57,6 +57,11 @@ _READ_OLDEST: Final = f"""
             key, crc, payload, metadata, outcome
         FROM found CROSS JOIN record USING (row) WHERE bytes <= (SELECT max_bytes FROM asked))"""  # noqa: S608
 """``whole`` is the sequence of a stream's first event that is not skipped. The casts are for damaged records."""
+_READ_BEGINNINGS: Final = f"""
+    WITH wanted(n, name) AS (VALUES {{wanted}})
+    SELECT stream.name, coalesce((SELECT CAST(min(sequence) AS INTEGER) FROM {_OWN} AND sequence > 0), 0),
+        coalesce((SELECT CAST(min(time_us) AS INTEGER) FROM {_KEYED}), 0)
+    FROM wanted CROSS JOIN stream ON stream.name = wanted.name WHERE NOT {_IS_ARCHIVED}"""  # noqa: S608
 
 _streams: Final = msgspec.json.Decoder(list[tuple[str, str, int | None, int | None]]).decode
 _integers: Final = msgspec.json.Decoder(list[int]).decode
@@ -79,4 +84,11 @@ class SqliteOldest:
                     pairs = sorted(zip(numbers, numbers, strict=True))
                     found[stream] = Oldest(pairs, [], [], outcomes_us, kept_position)
                 fill_oldest(found, records_of(records), _names(too_large))
+        return found
+
+    async def read_beginnings(self, streams: Sequence[str]) -> dict[str, Beginning]:
+        found: dict[str, Beginning] = {}
+        for _, statement, parameters in look_up(_READ_BEGINNINGS, [(stream,) for stream in streams]):
+            for stream, sequence, key_us in await self._database.read(statement, tuple(parameters)):
+                found[stream] = Beginning(sequence, key_us)
         return found

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from math import inf
 from typing import Any, Final
 
@@ -66,6 +67,8 @@ class StateSweeper(Sweeper):
         self._expired = _BEGINNING
         """The same among the starts beyond the key window. Earlier ones wait for a run, and are listed only seldom."""
         self._relist_s = 0.0
+        self._inherited_us = job.services.clock.wall_us()
+        """Starts up to this time may have been handled by a shard's former owner."""
         self._shards: set[int] = set()
         self._largest_bytes = STATE_MAX_BYTES
         """The size of the largest record that was read lately. It limits how many are read at once."""
@@ -83,6 +86,7 @@ class StateSweeper(Sweeper):
     def _served(self, shard: Shard) -> None:
         # A removal under the shard's earlier epoch has failed, so its starts are listed again.
         self._shards.discard(shard.number)
+        self._inherited_us = self._services.clock.wall_us()
         self._has_news.set()
 
     def _committed(self, append: Append, _: object) -> None:
@@ -151,13 +155,21 @@ class StateSweeper(Sweeper):
             self._relist_s = self._services.loop.time() + self._idle_s()
             self._expired = _BEGINNING
         await self._trim_all(trimmer, dict.fromkeys(sorted(self.faulty), _ALL), until_us)
-        expired_us = min(now_us - keys_window_us(self._services.settings), until_us)
+        keys_since_us = now_us - keys_window_us(self._services.settings)
+        expired_us = min(keys_since_us, until_us)
         while expired_us > 0 and (starts := await self._starts(self._expired, expired_us)):
             await self._trim_all(trimmer, _by_stream(starts), until_us)
             self._expired = starts[-1]
         while starts := await self._starts(self._listed, until_us):
-            await self._trim_all(trimmer, _by_stream(starts), until_us)
+            await self._trim_all(trimmer, _by_stream(await self._unhandled(starts, keys_since_us)), until_us)
             self._listed = starts[-1]
+
+    async def _unhandled(self, starts: list[PendingOrigin], keys_since_us: int) -> list[PendingOrigin]:
+        """Leave out the inherited starts that wait only for their keys. A sweep lists them again beyond the window."""
+        inherited = {start.stream: None for start in starts if start.time_us <= self._inherited_us}
+        beginnings = await self._beginnings(inherited)
+        waiting = {stream: each.sequence for stream, each in beginnings.items() if each.key_us > max(keys_since_us, 0)}
+        return [start for start in starts if start.sequence != waiting.get(start.stream)]
 
     async def _starts(self, after: PendingOrigin, until_us: int) -> list[PendingOrigin]:
         """List the next pending starts. Many pages make a step, so that one removal covers many of an entity's."""
@@ -254,9 +266,14 @@ class StateSweeper(Sweeper):
         self._largest_bytes = max(largest_bytes, self._largest_bytes // 2, 1)
 
     async def _erase_deleted(self, records: Sequence[Recorded], removal: Removal) -> None:
-        """Remove the other copies of a deleted state first. Once the records are gone, no sweep returns to them."""
-        for record in reversed(records):
-            if record.type == DELETED.type and record.sequence <= removal.until + 1:
+        """Remove the other copies of a deleted state first. Once the records are gone, no sweep returns to them.
+
+        Only a deletion that follows a state has copies to erase. Each load of a sharded actor without a state stores
+        one that does not.
+        """
+        for earlier, record in reversed(list(pairwise(records))):
+            deletes_state = record.type == DELETED.type and earlier.type != DELETED.type
+            if deletes_state and record.sequence <= removal.until + 1:
                 await self._erase(record.stream, record.sequence)
                 return
 

@@ -32,6 +32,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.handling.key_filter import keys_window_us
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.sharding.region import Region
 from actorkit.sharding.retention.latest_states import StateSweeper
@@ -221,9 +222,15 @@ class _LeftoverSweeper(Sweeper):
             page = await trimmer.next_leftovers(shard.number, shard.epoch, stream, limit, is_deleted=is_deleted[stream])
             return page if page is not None and (may_remove or await self._turn_on("deletion")) else None
 
+        keys_since_us = now_us - keys_window_us(self._services.settings)
         archived = await in_partition(store, self._partition, _archive_boundaries)
         while page := await self._list(partial(scan_streams, type=self.type), after):
             after = page[-1].stream
+            page = [each for each in page if each.has_outcomes or each.has_leftovers]
+            # One read for the page spares a read of each entity whose keys are all within the window.
+            beginnings = await self._beginnings(each.stream for each in page)
+            waiting = {stream for stream, each in beginnings.items() if each.key_us >= keys_since_us}
+            page = [each for each in page if each.stream not in waiting]
             if "transactions" in features:
                 for streams in self._batches(each.stream for each in page if each.has_outcomes):
                     await self._each(streams, partial(self._remove_shares, trimmer, archived))

@@ -13,8 +13,9 @@ import structlog
 from actorkit._base.ids import PersistenceId
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.journal.partitioned.groups import in_partition
-from actorkit.journal.parts import Removals
-from actorkit.journal.protocols import Feature
+from actorkit.journal.parts import Removals, parts_of
+from actorkit.journal.protocols import Feature, Store
+from actorkit.journal.records import Beginning
 from actorkit.journal.removal import Removal
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.handling.services import EntityServices
@@ -115,6 +116,20 @@ class Sweeper(ABC):
         """Read the next page of a listing of this sweeper's partition."""
         page = partial(read, after=after, limit=LISTED_AT_ONCE)
         return await in_partition(self._services.store, self._partition, page)
+
+    async def _beginnings(self, streams: Iterable[str]) -> dict[str, Beginning]:
+        """Read the beginnings of those entities that are due on this node, as far as the store can."""
+
+        async def read(batch: list[str], store: Store) -> dict[str, Beginning]:
+            part = parts_of(store).oldest
+            if part is None:
+                return {}
+            return await part.read_beginnings(batch)
+
+        found: dict[str, Beginning] = {}
+        for batch in self._batches(streams, LISTED_AT_ONCE):
+            found.update(await in_partition(self._services.store, self._partition, partial(read, batch)))
+        return found
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
         """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""

@@ -23,7 +23,7 @@ from actorkit.journal.protocols import (
     StreamOrigin,
 )
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import DELETED_TYPE, Oldest, OldestQuery
+from actorkit.journal.records import DELETED_TYPE, Beginning, Oldest, OldestQuery
 from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 
@@ -242,6 +242,9 @@ class RemovalSpec(StoreSpec):
             assert await part.read_oldest({A: 2}, strict) == {A: Oldest([], [one, two], [], three.time_us, None)}
         found = await part.read_oldest({A: 9}, query._replace(max_bytes=len(two.payload)))
         assert found == {A: Oldest([], [], [], three.time_us, None)}
+
+        beginnings = await part.read_beginnings([A, B, "pool/unknown"])
+        assert beginnings == {A: Beginning(1, three.time_us), B: Beginning(1, 0)}
 
     @pytest.mark.asyncio
     async def test_gaps_of_different_epochs_stay_apart(self, store: Store) -> None:
