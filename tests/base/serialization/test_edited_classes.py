@@ -215,6 +215,39 @@ async def test_a_new_field_whose_default_differs_each_time_does_not_start(url, d
         await start(url, ("new", declared, added(default_factory=factory)))
 
 
+class Stamp(msgspec.Struct, frozen=True):
+    day: date = field(default_factory=date.today)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("constant", "factory"), [(UUID(int=0), uuid4), (date(2020, 1, 1), date.today), (Stamp(date(2020, 1, 1)), Stamp)]
+)
+async def test_a_constant_default_may_not_begin_to_vary(url, constant, factory):
+    await deploy(url)
+    await start(url, ("new", type(constant), added(default=constant)))
+    with pytest.raises(EventMismatch, match="'new': its default differs"):
+        await start(url, ("new", type(constant), added(default_factory=factory)))
+    await start(url, ("new", type(constant), added(default=constant)))
+
+
+def first_year():
+    return min(this_year(), 2020)
+
+
+def today():
+    return date(2020, 1, 1)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("declared", "factory"), [(int, first_year), (date, today), (set[str], lambda: {*"abc"})])
+async def test_a_default_that_only_looks_as_if_it_varied_starts(url, declared, factory):
+    await deploy(url)
+    await start(url, ("new", declared, added(default_factory=factory)))
+    with pytest.raises(EventMismatch, match="'new': its default has changed"):
+        await start(url, ("new", declared, added(default=None)))
+
+
 @pytest.mark.verifies("P16")
 async def test_a_renamed_added_field_keeps_its_values_or_the_start_fails(url):
     await deploy(url, Spec("ccy"))
