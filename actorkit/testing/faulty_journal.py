@@ -68,7 +68,7 @@ _REPORTED_AS: Final = {
     "bulk.find_keys": "find_key",
     "bulk.skim_events": "read_stream",
     "oldest.read_oldest": "read_stream",
-    "oldest.read_beginnings": "read_stream",
+    "beginnings.read_beginnings": "read_stream",
     "snapshot_groups.save_snapshots": "save_snapshot",
     "tails.read_tails": "load_snapshots",
     "skims.skim_logs": "read_logs",

@@ -28,7 +28,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.thorough
 
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
-READS = {"scan", "bulk", "key_pages", "oldest", "tails", "snapshot_groups"}
+READS = {"scan", "bulk", "key_pages", "oldest", "beginnings", "tails", "snapshot_groups"}
 MEMORY = REQUIRED | READS | {"removals", "removed_ids", "promises", "run_attributes", "fences", "sink_names"}
 DURABLE = MEMORY | {"skims", "gap_tables", "maintenance", "archive", "browser", "row_deletion", "token_salt"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]

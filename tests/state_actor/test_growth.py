@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from actorkit import ActorSystem
+from actorkit.errors import JournalCorrupt
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
@@ -126,6 +127,61 @@ async def test_inherited_keys_expire_and_are_not_read_before(actor_system):
     await asyncio.sleep(4200)
     assert await store.count_keys("state.counter/39", since_us=0) == 0
     assert await faults_of(store) == []
+
+
+class WithoutBeginnings(MemoryJournal):
+    """A custom store whose own reads are those of 0.9.0."""
+
+    async def read_stream(self, stream, *, after, limit):
+        return await super().read_stream(stream, after=after, limit=limit)
+
+    async def read_oldest(self, limits, query):
+        return await super().read_oldest(limits, query)
+
+
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_a_store_without_beginnings_still_reads_many_entities_at_once(actor_system):
+    store = Counting(WithoutBeginnings())
+    system = await actor_system(Counter, journal=store)
+    await add(system, 40, "a")
+    await asyncio.sleep(1)
+    await sweep_states(system)
+    await add(system, 40, "b")
+    await asyncio.sleep(1)
+    store.counts.clear()
+    await sweep_states(system)
+    assert system.counters.records_removed == 40
+    assert store.counts["oldest.read_oldest"] == 1
+    assert sum(store.counts[name] for name in READS) == 1
+
+
+class Damaged(ForwardingStore):
+    """Fails each read that touches one entity, as a damaged page of a database does."""
+
+    stream = "state.counter/0"
+
+    async def _forward(self, method, /, *args, **options):
+        is_read = method in READS or method.endswith(".read_beginnings")
+        if is_read and (args[0] == self.stream or (not isinstance(args[0], str) and self.stream in args[0])):
+            raise JournalCorrupt("A page is damaged.")
+        return await super()._forward(method, *args, **options)
+
+
+@pytest.mark.usefixtures("sweeps_on_demand")
+async def test_an_inherited_entity_that_cannot_be_read_stops_no_other(actor_system):
+    store = MemoryJournal()
+    first = await actor_system(Counter, journal=store)
+    await add(first, 5, "ab")
+    first.retention._sweepers.clear()
+    await first.stop()
+
+    second = await actor_system(Counter, journal=Damaged(store))
+    await second.get(Counter, "1").read()
+    await asyncio.sleep(60)
+    await second.retention.sweep()
+    assert await versions(store, "0") == [1, 2]
+    assert second.counters.records_removed == 4
+    assert second.retention.failing == 1
 
 
 @pytest.mark.asyncio

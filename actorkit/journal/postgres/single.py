@@ -120,6 +120,7 @@ class SingleStore(ComposedStore):
         self._rows: _Rows = rows
         self._standby: _Requirement = PostgresStandby(general, self._schema)
         snapshots = PostgresSnapshots(general)
+        oldest = PostgresOldest(general)
         self.own_parts = OwnParts(
             log=log,
             recent=recent,
@@ -141,7 +142,8 @@ class SingleStore(ComposedStore):
             server_clock=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
-            oldest=PostgresOldest(general),
+            oldest=oldest,
+            beginnings=oldest,
             removed_ids=PostgresRemovedIds(general),
             promises=PostgresPromises(database.leases),
             gap_tables=gap_tables,

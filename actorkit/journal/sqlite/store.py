@@ -101,6 +101,7 @@ class SqliteJournal(ComposedStore):
         log = ArchivedLog(recent, self.archive)
         members = SqliteMembers(database, self._set_generation, self._appender.acknowledged)
         snapshots = SqliteSnapshots(database)
+        oldest = SqliteOldest(database)
         self.own_parts = OwnParts(
             log=log,
             bulk=log,
@@ -121,7 +122,8 @@ class SqliteJournal(ComposedStore):
             fences=members,
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
-            oldest=SqliteOldest(database),
+            oldest=oldest,
+            beginnings=oldest,
             removed_ids=SqliteRemovedIds(database),
             promises=SqlitePromises(database),
             gap_tables=gap_tables,

@@ -23,8 +23,7 @@ from math import inf
 from typing import Any, Final
 
 from actorkit.cluster.cluster import Cluster
-from actorkit.errors import JournalError, JournalFailed
-from actorkit.journal.partitioned.groups import in_partition, partition_count
+from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.records import Oldest, OldestQuery
@@ -253,13 +252,7 @@ class StateSweeper(Sweeper):
                 return {}
             return await part.read_oldest(limits, query)
 
-        try:
-            return await in_partition(self._services.store, self._partition, read)
-        except JournalFailed:
-            raise
-        except JournalError:
-            # One damaged record can fail this read. Separate reads find its entity, and report the error.
-            return {}
+        return await self._read_in_bulk(read)
 
     def _note_sizes(self, records: Sequence[Recorded]) -> None:
         largest_bytes = max([len(record.payload) + len(record.outcome or b"") for record in records])

@@ -121,15 +121,25 @@ class Sweeper(ABC):
         """Read the beginnings of those entities that are due on this node, as far as the store can."""
 
         async def read(batch: list[str], store: Store) -> dict[str, Beginning]:
-            part = parts_of(store).oldest
+            part = parts_of(store).beginnings
             if part is None:
                 return {}
             return await part.read_beginnings(batch)
 
         found: dict[str, Beginning] = {}
         for batch in self._batches(streams, LISTED_AT_ONCE):
-            found.update(await in_partition(self._services.store, self._partition, partial(read, batch)))
+            found.update(await self._read_in_bulk(partial(read, batch)))
         return found
+
+    async def _read_in_bulk(self, read: Callable[[Store], Awaitable[dict[str, T]]]) -> dict[str, T]:
+        """Run a read of many entities in this sweeper's partition. Return nothing if it fails."""
+        try:
+            return await in_partition(self._services.store, self._partition, read)
+        except JournalFailed:
+            raise
+        except JournalError:
+            # One damaged record can fail this read. Separate reads find its entity, and report the error.
+            return {}
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
         """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""

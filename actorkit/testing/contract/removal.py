@@ -243,8 +243,21 @@ class RemovalSpec(StoreSpec):
         found = await part.read_oldest({A: 9}, query._replace(max_bytes=len(two.payload)))
         assert found == {A: Oldest([], [], [], three.time_us, None)}
 
-        beginnings = await part.read_beginnings([A, B, "pool/unknown"])
-        assert beginnings == {A: Beginning(1, three.time_us), B: Beginning(1, 0)}
+    @pytest.mark.asyncio
+    async def test_a_beginning_has_the_first_event_that_is_left_and_the_oldest_key(self, store: Store) -> None:
+        part = parts_of(store).beginnings
+        if part is None:
+            return
+        removing = await _removing(store)
+        keyed = some_append(2, key="old", outcome=b"done")
+        later = msgspec.structs.replace(outcome_of(3, b"no", key="new"), time_us=keyed.time_us + 10)
+        await store.append([some_append(0), some_append(1), keyed, later, some_append(0, stream=B)])
+        one, two, three = await _events(store)
+        found = await part.read_beginnings([A, B, "pool/unknown"])
+        assert found == {A: Beginning(1, three.time_us), B: Beginning(1, 0)}
+
+        assert await removing.remove_records([_before(two, [one])]) == [True]
+        assert await part.read_beginnings([A]) == {A: Beginning(2, three.time_us)}
 
     @pytest.mark.asyncio
     async def test_gaps_of_different_epochs_stay_apart(self, store: Store) -> None:
