@@ -107,6 +107,9 @@ else:
     }
 
     def __getattr__(name: str) -> object:
+        if name in ("operations", "problems"):
+            # The manual writes these modules' names in full, as in `actorkit.problems.Problem`.
+            return _import_module(f"actorkit.{name}")
         if name not in _LAZY:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(_import_module(f"actorkit.{_LAZY[name]}"), name)

@@ -30,7 +30,7 @@ from actorkit.log_writer import LogWriter
 if TYPE_CHECKING:
     from structlog.typing import ExcInfo
 
-__all__ = ["add_context", "configure"]
+__all__ = ["add_context", "configure", "drain"]
 
 
 class InProgress(Protocol):

@@ -7,6 +7,7 @@ from actorkit.actor.actor import Actor, ActorContext, Signal, Terminated
 from actorkit.actor.dead_letters import DeadLetter, DeadLetters, Reason
 from actorkit.actor.mailbox import StashFull
 from actorkit.actor.ref import ActorRef
+from actorkit.actor.runtime import ActorRuntime as ActorRuntime
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.supervision import Directive, SupervisionStrategy, by_type
 from actorkit.actor.timers import Timers

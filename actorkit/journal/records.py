@@ -702,7 +702,7 @@ class Removal(NamedTuple):
     without such an event. This is then the position of any one of those outcomes.
     """
     gaps: tuple[Gap, ...]
-    """The positions of the records, as ``gaps_of`` gives them."""
+    """The positions of the records, as ranges."""
     until: int
     """The last sequence to be removed. The stream's snapshots and stream starts up to it are removed too."""
     completes: bool = False

@@ -23,7 +23,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite_paths import meant_file
 
-__all__ = ["redact"]
+__all__ = ["journal_from_url", "redact"]
 
 _VALID_URLS = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or postgresql://host/database."
 

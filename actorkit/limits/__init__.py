@@ -8,6 +8,28 @@ from the journal. ``control`` changes the rules at run time, with ``overrides``.
 
 from actorkit.limits.debounce import Debounce
 from actorkit.limits.limit import Limit
+from actorkit.limits.listing import (
+    ExpiredPermit,
+    KeyStatus,
+    LimitStatus,
+    OverriddenRule,
+    OverrideStatus,
+    PermitStatus,
+    list_limits,
+    read_limit,
+)
 from actorkit.limits.rules import Rule
 
-__all__ = ["Debounce", "Limit", "Rule"]
+__all__ = [
+    "Debounce",
+    "ExpiredPermit",
+    "KeyStatus",
+    "Limit",
+    "LimitStatus",
+    "OverriddenRule",
+    "OverrideStatus",
+    "PermitStatus",
+    "Rule",
+    "list_limits",
+    "read_limit",
+]

@@ -7,7 +7,7 @@
 from typing import TYPE_CHECKING
 
 from actorkit.operations.access import is_foreign_page, is_local
-from actorkit.operations.members import members_of
+from actorkit.operations.members import members_of, shards_of
 
 if TYPE_CHECKING:
     from actorkit.operations.metrics import NodeMetrics
@@ -22,4 +22,4 @@ else:
         return NodeMetrics
 
 
-__all__ = ["NodeMetrics", "is_foreign_page", "is_local", "members_of"]
+__all__ = ["NodeMetrics", "is_foreign_page", "is_local", "members_of", "shards_of"]

@@ -16,7 +16,7 @@ The subpackages. Each imports only those below it:
 """
 
 from actorkit.readmodel.changes import Change, Changes
-from actorkit.readmodel.conditions import ANY, after, at_least, at_most, before, between, one_of
+from actorkit.readmodel.conditions import ANY, Anything, OneOf, Range, after, at_least, at_most, before, between, one_of
 from actorkit.readmodel.presence import Hold
 from actorkit.readmodel.query import Query
 from actorkit.readmodel.reading.index import Entry, Found
@@ -26,6 +26,7 @@ from actorkit.readmodel.view import Derived, View
 
 __all__ = [
     "ANY",
+    "Anything",
     "Change",
     "Changes",
     "Derived",
@@ -33,8 +34,10 @@ __all__ = [
     "Found",
     "Hold",
     "LivePage",
+    "OneOf",
     "Page",
     "Query",
+    "Range",
     "View",
     "after",
     "at_least",

@@ -11,8 +11,35 @@ production, and a simulated network in tests.
 - Network: ``transport`` (the protocols), ``aiohttp_transport`` and ``websocket_link``.
 """
 
+from typing import TYPE_CHECKING
+
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts, mutual_tls
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
 
-__all__ = ["Acceptor", "Link", "LinkHandler", "RemotingSettings", "TlsContexts", "Transport", "mutual_tls"]
+if TYPE_CHECKING:
+    from actorkit.remoting.aiohttp_transport import AiohttpTransport
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import aiohttp, which is slow to load, only when ``AiohttpTransport`` is used."""
+        if name != "AiohttpTransport":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)
+        from actorkit.remoting.aiohttp_transport import AiohttpTransport
+
+        return AiohttpTransport
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
+
+__all__ = [
+    "Acceptor",
+    "AiohttpTransport",
+    "Link",
+    "LinkHandler",
+    "RemotingSettings",
+    "TlsContexts",
+    "Transport",
+    "mutual_tls",
+]

@@ -6,7 +6,8 @@ reads schedules from the journal.
 """
 
 from actorkit.schedules.cron import Cron, SchedulePlan
+from actorkit.schedules.listing import list_schedules, read_schedule
 from actorkit.schedules.schedule import Schedule
 from actorkit.schedules.timetable import ScheduleStatus
 
-__all__ = ["Cron", "Schedule", "SchedulePlan", "ScheduleStatus"]
+__all__ = ["Cron", "Schedule", "SchedulePlan", "ScheduleStatus", "list_schedules", "read_schedule"]

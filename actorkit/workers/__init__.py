@@ -21,6 +21,17 @@ The run's side is ``workflow.runner.pooled_step``, and the messages are in ``wor
 """
 
 from actorkit.workers.declaration import Workers
+from actorkit.workers.listing import PoolKey, PoolStatus, PoolStep, UnservedStep, WorkerStatus, list_pools, read_pool
 from actorkit.workers.worker import Worker
 
-__all__ = ["Worker", "Workers"]
+__all__ = [
+    "PoolKey",
+    "PoolStatus",
+    "PoolStep",
+    "UnservedStep",
+    "Worker",
+    "WorkerStatus",
+    "Workers",
+    "list_pools",
+    "read_pool",
+]

@@ -28,31 +28,17 @@ _WITHDRAWN = {
     "clock": "SystemRandomness",
     "cluster": "Cluster",
     "errors": (
-        "FrameError|HandshakeFailed|MessageTooLarge|NotJoined|SimulationError|UndecodableEvent|UndecodableMessage"
-        "|UnknownEvent|UnknownEventVersion|UnknownMessage|UpdateRefused|WireError"
+        "FrameError|MessageTooLarge|SimulationError|UndecodableEvent|UndecodableMessage|UnknownEvent"
+        "|UnknownEventVersion|UnknownMessage|UpdateRefused|WireError"
     ),
-    "journal.archive": "check_archive|move_archive",
     "journal.protocols": "KeptStore|Row",
     "journal.removal": "Gaps|gaps_in|gaps_of|last_records|newest_origin|removal_store",
-    "journal.urls": "journal_from_url",
-    "limits": "ExpiredPermit|OverriddenRule|(Key|Limit|Override|Permit)Status|list_limits|read_limit",
-    "logs": "current|drain|here|logger",
-    "operations": "shards_of",
-    "readmodel": "Anything|OneOf|Range",
-    "remoting": (
-        "AiohttpTransport|Connected|Disconnected|PROTOCOL_VERSIONS|Peer|PeerEvent|Remoting|RemotingCounters|Unreachable"
-    ),
-    "schedules": "list_schedules|read_schedule",
-    "testing.checkers": (
-        "Contents|EntityVerdict|HistoryError|Reading|Seen|Verdict|audit_journal|read_published|render"
-        "|check_(acknowledged|converged|entity|limits|linearizable|seen|snapshots)"
-    ),
+    "logs": "current|here|logger",
+    "remoting": "Connected|Disconnected|PROTOCOL_VERSIONS|Peer|PeerEvent|Remoting|RemotingCounters|Unreachable",
     "testing.simulation": (
-        "Client|FaultKind|MachineClock|Network|NetworkSettings|Node|Process|SeededRandomness|SimulatedLoop"
-        "|SimulatedStore|StoreSettings|stream|swarm"
+        "Client|FaultKind|MachineClock|Network|Node|Process|SeededRandomness|SimulatedLoop|SimulatedStore|stream"
     ),
     "wire": r"\w+",
-    "workers": "Pool(Key|Status|Step)|UnservedStep|WorkerStatus|list_pools|read_pool",
 }
 _INTERNAL_MEMBERS = (
     r"ActorSystem\.(clustering|entity_type|projection_engines|relay|runner|sharded|standby|started_s)"
@@ -96,6 +82,10 @@ INTENDED = {
         *(rf"name actorkit\.{module}:({names}): is (gone|no longer public)" for module, names in _WITHDRAWN.items()),
         rf"name actorkit[\w.]*:({_INTERNAL_MEMBERS}): is no longer public",
         rf"name actorkit[\w.]*:({_INTERNAL_CONSTRUCTORS}): has no public constructor",
+    ],
+    "`NotJoined` and `HandshakeFailed` are gone": [_gone("NotJoined|HandshakeFailed")],
+    "`audit_journal` and the checkers of views and limits are gone": [
+        _gone("Reading|Seen|audit_journal|read_published|check_(acknowledged|converged|limits|seen|snapshots)")
     ],
     "`changes(after=...)` raises `InvalidCursor`": [r"name actorkit\.readmodel:Changes: .*"],
     "`WorkflowSettings.keys_by_arguments` is gone": [

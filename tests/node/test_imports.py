@@ -196,3 +196,10 @@ def test_the_message_for_a_missing_package_installs_what_the_extra_does():
 
 def test_no_source_file_says_to_install_an_extra_from_an_index():
     assert [file.name for file in (PROJECT / "actorkit").rglob("*.py") if "actorkit[" in file.read_text("utf-8")] == []
+
+
+@pytest.mark.slow
+def test_the_modules_that_the_manual_names_in_full_need_no_import():
+    program = "import actorkit; print(actorkit.problems.Problem.__name__, actorkit.operations.NodeMetrics.__name__)"
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=PROJECT, text=True)
+    assert output.split() == ["Problem", "NodeMetrics"]

@@ -10,7 +10,7 @@ Start with ``archiver`` for writing, and with ``log`` for reading.
 - ``cleaning`` replaces segments that hold removed records, unless ``sharing`` finds another journal that uses them.
 """
 
-from actorkit.journal.archive.archiver import ArchiveResult, archive_journal
+from actorkit.journal.archive.archiver import ArchiveResult, archive_journal, check_archive, move_archive
 from actorkit.journal.archive.cleaning import Cleanup
 
-__all__ = ["ArchiveResult", "Cleanup", "archive_journal"]
+__all__ = ["ArchiveResult", "Cleanup", "archive_journal", "check_archive", "move_archive"]
