@@ -1,11 +1,14 @@
 """An event of a table costs the rows that it touches. A new table decodes few records of other entity types."""
 
+from math import inf
+
 import pytest
 
 from actorkit import ActorSystem
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.projection import Projections
 from actorkit.projection.database.engine import engine_of
+from actorkit.projection.logs import reading
 from actorkit.projection.outputs import output_of
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.testing.contract.kit import take_shards
@@ -66,7 +69,8 @@ async def decoded_for_a_new_table(path, records):
     return sum(n for name, n in calls.items() if name.endswith("checked_record"))
 
 
-async def test_a_new_table_decodes_no_more_records_in_a_larger_journal(tmp_path):
+async def test_a_new_table_decodes_no_more_records_in_a_larger_journal(tmp_path, monkeypatch):
+    monkeypatch.setattr(reading, "_SKIM_MAX_S", inf)  # Counting calls makes every read slow.
     few = await decoded_for_a_new_table(tmp_path, 4_000)
     many = await decoded_for_a_new_table(tmp_path, 40_000)
     assert 100 < many <= 1.1 * few

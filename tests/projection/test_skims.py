@@ -1,24 +1,35 @@
 """A projection that is behind has the database leave out other entity types, and ends as if it had read them."""
 
+import asyncio
 import random
 import sqlite3
 from contextlib import asynccontextmanager, closing
+from itertools import count
+from math import inf
 
 import pytest
 import sqlalchemy as sa
+from msgspec.structs import replace
 
+from actorkit import ActorSystem
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.sqlite.log import SqliteLog
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection import Projection, Projections, ProjectionSettings, ProjectionStopped, on
 from actorkit.projection.database.kept import CURSOR, LETTER, SKIPPED, STATE
 from actorkit.projection.logs import reading
-from actorkit.projection.logs.cursors import Cursor
+from actorkit.projection.logs.cursors import BrokenLog, Cursor
+from actorkit.projection.logs.shared_reads import SharedReads
 from actorkit.testing.contract.kit import take_shards
+from actorkit.testing.faulty_journal import FaultyJournal
 from tests.archive.kit import archive_until, remove
-from tests.projection.boxes import Other, Put, ask
+from tests.projection.boxes import Box, Other, Put, ask
 from tests.projection.pools import Pool, Reserved
 from tests.projection.rare import BOX, Trail, Writer, sparse
+from tests.support.partitions import create_journal, schema_urls
 from tests.support.tiers import slow_after
 from tests.support.waiting import PATIENCE_S
 
@@ -46,7 +57,8 @@ on_sqlite = pytest.mark.parametrize("store", ["sqlite"], indirect=True)
 
 @pytest.fixture
 def skimmed(monkeypatch):
-    """The pages that skims have returned."""
+    """The pages that skims have returned. A busy machine does not keep the reader from skimming."""
+    monkeypatch.setattr(reading, "_SKIM_MAX_S", inf)
     pages = []
     skim = reading._skim_pages
 
@@ -176,3 +188,131 @@ async def test_the_table_advances_although_each_skim_fails(store, tmp_path, monk
     async with caught_up(store, tmp_path / "tables.db") as tables:
         assert await trails(tables) == writer.trails
     assert failures
+
+
+@pytest.fixture
+async def shared(store):
+    tasks = Tasks("reads", log_crash)
+    yield SharedReads(store, tasks)
+    await tasks.close()
+
+
+async def read_to_the_end(store, shared):
+    reader = reading.ShardReader(store, SMALL.events_max, shared, [f"{BOX}/"])
+    cursors = dict.fromkeys(range(SHARDS), Cursor(0))
+    while pages := await reader.next(range(SHARDS), cursors):
+        cursors |= {page.shard: page.last for page in pages}
+    assert {shard: at.position for shard, at in cursors.items()} == await reading.heads_of(store)
+
+
+@on_sqlite
+@pytest.mark.parametrize(("batch_s", "longest_s"), [(0.1, 0.5), (2.0, 2.2)])
+async def test_a_skim_does_not_prolong_the_reads_of_a_slow_disk(store, shared, monkeypatch, batch_s, longest_s):
+    await Writer(store).write(sparse(1500))
+    loop = asyncio.get_running_loop()
+    real_time = loop.time
+    durations_s = []
+
+    def slowed(read):
+        async def slow_read(log, ranges, *arguments, **options):
+            records = sum(until - after for after, until in ranges.values())
+            durations_s.append(batch_s * records / SMALL.events_max)
+            return await read(log, ranges, *arguments, **options)
+
+        return slow_read
+
+    monkeypatch.setattr(SqliteLog, "read_logs", slowed(SqliteLog.read_logs))
+    monkeypatch.setattr(SqliteLog, "skim_logs", slowed(SqliteLog.skim_logs))
+    monkeypatch.setattr(loop, "time", lambda: real_time() + sum(durations_s))
+    await read_to_the_end(store, shared)
+    assert max(durations_s) <= longest_s
+
+
+@on_sqlite
+async def test_other_reads_wait_for_one_skim_however_many_tables_are_behind(store, shared, skimmed, monkeypatch):
+    await Writer(store).write(sparse(1500))
+    skim = SqliteLog.skim_logs
+    running = []
+    at_once = []
+
+    async def counted(*arguments, **options):
+        running.append(1)
+        at_once.append(len(running))
+        records = await skim(*arguments, **options)
+        running.pop()
+        return records
+
+    monkeypatch.setattr(SqliteLog, "skim_logs", counted)
+    await asyncio.gather(*(read_to_the_end(store, shared) for _ in range(5)))
+    assert max(at_once) == 1
+
+
+async def test_a_skim_notices_that_the_record_at_the_cursor_is_another_one(store, shared, skimmed):
+    await Writer(store).write(sparse(1500))
+    reader = reading.ShardReader(store, SMALL.events_max, shared, [f"{BOX}/"])
+    (page,) = await reader.next([0], {0: Cursor(0)})
+    (page,) = await reader.next([0], {0: page.last})
+    assert page.skimmed_for
+    (other,) = await store.read_log(0, after=299, limit=1)
+    lost = Cursor.at(replace(other, time_us=other.time_us + 1))
+    with pytest.raises(BrokenLog, match="record 300 of shard 0"):
+        await reader.next([0], {0: lost})
+
+
+@on_sqlite
+async def test_a_subclass_that_overrides_the_read_sees_every_record(store, tmp_path):
+    seen = set()
+
+    class Audited(SqliteJournal):
+        async def read_logs(self, ranges):
+            records = await super().read_logs(ranges)
+            seen.update(record.time_us for record in records)
+            return records
+
+    writer = Writer(store)
+    await writer.write(sparse(600))
+    await store.close()
+    async with caught_up(Audited(tmp_path / "journal.db"), tmp_path / "tables.db") as tables:
+        assert await trails(tables) == writer.trails
+    assert len(seen) == 600
+
+
+@on_sqlite
+async def test_a_table_skims_through_injected_faults(store, tmp_path, skimmed):
+    writer = Writer(store)
+    await writer.write(sparse(1500))
+    faulty = FaultyJournal(store)
+    reads = count(1)
+
+    def fail_some(method):
+        if method == "read_logs" and next(reads) % 4 == 0:
+            return JournalUnavailable("injected")
+        return None
+
+    faulty.on_read = fail_some
+    async with caught_up(faulty, tmp_path / "tables.db") as tables:
+        assert await trails(tables) == writer.trails
+    assert skimmed
+
+
+@pytest.mark.slow
+async def test_a_new_table_skims_each_partition_of_a_journal(postgres, tmp_path, skimmed):
+    urls = schema_urls(postgres, 2)
+    create_journal(urls, shards=4)
+    expected = {}
+    async with ActorSystem(urls[0]) as system:
+        for number in range(24):
+            await asyncio.gather(*(system.get(Pool, str(id)).reserve(1) for id in range(40)))
+            id = str(number % 7)
+            if number % 5 == 4:
+                await system.get(Box, id).close()
+                expected.pop(id, None)
+            else:
+                await system.get(Box, id).put(number)
+                expected[id] = expected.get(id, "") + f"{number} "
+        async with caught_up(system, tmp_path / "full.db", ProjectionSettings(events_max=10_000)) as tables:
+            full = await bookkeeping(tables)
+        async with caught_up(system, tmp_path / "skimmed.db") as tables:
+            assert await trails(tables) == expected
+            assert await bookkeeping(tables) == full
+    assert {page.shard % 2 for page in skimmed} == {0, 1}

@@ -25,7 +25,9 @@ from actorkit.projection.logs.cursors import BrokenLog, Cursor, check_record, ch
 from actorkit.projection.logs.shared_reads import SharedReads
 
 _STRETCH_MAX: Final = 8
-"""The most batches that one skim covers. Other reads of a SQLite journal wait for it."""
+"""The most batches that one skim covers."""
+_SKIM_MAX_S: Final = 0.5
+"""The time that a skim aims to stay under. Other reads wait for its connection, and on a slow disk it may time out."""
 
 
 class Page(NamedTuple):
@@ -91,7 +93,7 @@ async def _skim_pages(
 ) -> list[Page]:
     """Does ``read_pages`` for some entity types. Returns nothing if the ranges must be read in full."""
     skims = parts_of(store).skims
-    if skims is None or not until:
+    if skims is None:
         return []
     ranges = _ranges(cursors, until)
     # The gaps come first. A record that is removed in between then counts as missing, and cannot hide another.
@@ -187,7 +189,7 @@ class ShardReader:
     def __init__(
         self, store: Store, records_max: int, shared: SharedReads | None = None, prefixes: Collection[str] = ()
     ) -> None:
-        """With ``prefixes``, the reader may skim for the streams that have them. The caller may add more later."""
+        """With ``shared``, the reader may skim for the streams with the ``prefixes``. The caller may add more later."""
         self._prefixes = prefixes
         self._stretch = 1
         """The number of batches that the next read covers. If that is more than one, it skims."""
@@ -232,23 +234,29 @@ class ShardReader:
         prefixes = tuple(self._prefixes)
         pages: list[Page] = []
         stretch = self._stretch
-        self._stretch = 1  # A skim that times out on a slow database is not repeated.
-        if stretch > 1:
+        self._stretch = 1  # After an error, the reader starts over with a full read.
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
+        if stretch > 1 and behind and self._shared is not None:
             until = self._ends(behind, cursors, stretch)
-            pages = await _skim_pages(self._store, cursors, until, prefixes, self.records_max)
+            async with self._shared.skim_lock(min(until)):
+                pages = await _skim_pages(self._store, cursors, until, prefixes, self.records_max)
         if not pages:
             stretch = 1
             pages = await read_pages(self._store, cursors, self._ends(behind, cursors, stretch), self._shared)
-        self._stretch = self._next_stretch(stretch, pages, prefixes)
+        self._stretch = self._next_stretch(stretch, pages, prefixes, now_s() - began_s)
         return pages
 
-    def _next_stretch(self, stretch: int, pages: Sequence[Page], prefixes: tuple[str, ...]) -> int:
+    def _next_stretch(self, stretch: int, pages: Sequence[Page], prefixes: tuple[str, ...], took_s: float) -> int:
         """Aims at half a batch of needed records. It at most doubles, so a skim that fails wastes little."""
         passed = sum(page.last.position - page.after.position for page in pages)
         if not prefixes or passed < stretch * self.records_max:
             return 1
         needed = len([each for page in pages for each in page.records if each.stream.startswith(prefixes)])
-        return max(1, min(passed // (2 * needed + 1), 2 * stretch, _STRETCH_MAX))
+        most = 2 * stretch
+        if 2 * took_s > _SKIM_MAX_S:
+            most = int(stretch * _SKIM_MAX_S / took_s)
+        return max(1, min(passed // (2 * needed + 1), most, _STRETCH_MAX))
 
     def _ends(self, behind: Sequence[ShardStatus], cursors: Mapping[int, Cursor], stretch: int) -> dict[int, int]:
         """Returns the position up to which each shard is read next."""

@@ -55,6 +55,11 @@ class SharedReads:
         self._store = store
         self._batchers: dict[int, Batcher[_Read, Any]] = defaultdict(lambda: Batcher(_read_each_once, tasks))
         """By partition, so that a silent one delays no other."""
+        self._skim_locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def skim_lock(self, shard: int) -> asyncio.Lock:
+        """Skims are not shared. They run one at a time, so that many tables do not crowd out the reads of entities."""
+        return self._skim_locks[shard % partition_count(self._store)]
 
     async def status(self, shards: Sequence[int]) -> list[ShardStatus]:
         return await self._read(min(shards, default=0), tuple(shards), partial(self._store.status, shards))
