@@ -18,6 +18,7 @@ from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
 from tests.node.console.kit import LAYOUT_FAULTS, PATIENCE_S, chromium, screenshots
+from tests.replication.kit import cli
 from tests.support.haproxy import haproxy, reserved_port
 from tests.support.waiting import until
 
@@ -367,6 +368,10 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
 
         assert faults == []
         await page.get_by_role("link", name="Open the console").click()
+        token = await cli("journal", "token", f"sqlite:///{tmp_path}/capacity.db")
+        await page.get_by_label("Your name").fill("Ann")
+        await page.get_by_label("Token").fill(token.stdout.strip())
+        await page.get_by_role("button", name="Sign in").click()
         await expect(page.get_by_role("heading", name="Overview")).to_be_visible()
         rest = await demo.stderr.readuntil(b"n1 exited")
         assert b'"level": "info"' not in rest

@@ -21,9 +21,15 @@ def test_without_faults_no_request_fails_and_each_hold_is_freed_within_a_second(
 
 @pytest.mark.heavy
 def test_without_faults_no_request_for_slots_fails():
-    shop, findings = run_shop(1, has_faults=False, seconds=8, with_slots=BOTH)
-    assert not findings, "\n".join(findings)
-    assert not (OUTCOMES | SLOT_OUTCOMES) - set(shop.did)
+    """An unknown slot is rare, so one run need not have every outcome."""
+    missing = OUTCOMES | SLOT_OUTCOMES
+    for seed in range(1, 1 + SEEDS_MAX):
+        shop, findings = run_shop(seed, has_faults=False, seconds=8, with_slots=BOTH)
+        assert not findings, "\n".join(findings)
+        missing -= set(shop.did)
+        if not missing:
+            break
+    assert not missing
 
 
 @pytest.mark.verifies("P14", "P24")
