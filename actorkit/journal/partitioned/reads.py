@@ -68,8 +68,6 @@ class PartitionedLog:
         self, ranges: Mapping[int, tuple[int, int]], prefixes: Sequence[str], *, stored: int, limit: int
     ) -> list[Recorded]:
         partition = self._partitions.of_shard(min(ranges))
-        if partition.parts.skims is None:
-            return []
         return await partition.call(
             lambda parts: required(parts.skims).skim_logs(ranges, prefixes, stored=stored, limit=limit)
         )

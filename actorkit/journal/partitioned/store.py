@@ -45,11 +45,14 @@ class PartitionedStore(ComposedStore):
         self.messages = PartitionedOutbox(partitions)
         self._appending = [asyncio.Lock() for _ in partitions.all]
         snapshots = PartitionedSnapshots(partitions)
+        skims = None
+        if all(partition.parts.skims is not None for partition in partitions.all):
+            skims = log
         self.own_parts = OwnParts(
             log=log,
             recent=PartitionedRecent(partitions),
             scan=log,
-            skims=log,
+            skims=skims,
             bulk=log,
             key_pages=log,
             outbox=self.messages,
