@@ -282,3 +282,14 @@ async def test_memory_is_dropped_when_the_store_may_have_gone_back(nodes: Nodes)
     await spin_until(lambda: system.members[0].node != member)
     assert await account.balance() == 3
     assert system.counters.recoveries > 1
+
+
+async def test_no_query_is_answered_from_memory_once_the_node_has_seen_the_store_go_back(nodes: Nodes) -> None:
+    """Other entities may already have the restored state, so a transaction of queries would mix two histories."""
+    journal = nodes.journal()
+    system = await nodes.start(journal, lease_s=3000, announce_s=1000)
+    account = system.get(Account, "a")
+    await account.put(3)
+    journal.generation = journal.inner.generation + 1
+    assert await account.balance() == 3
+    assert system.counters.recoveries > 1
