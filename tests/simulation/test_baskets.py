@@ -46,6 +46,8 @@ def test_convoys_are_strictly_serializable_under_each_kind_of_fault(number: int,
 def test_checkouts_and_steps_in_convoys_are_strictly_serializable_under_faults(number: int, sim_seed: int) -> None:
     trial = rush_hour(sim_seed + number, GROUPS[number])
     load = replace(trial.settings, accounts=2, waves=2, rush=3, checkouts=6, repriced=0.2, rushed_runs=9)
+    # Cramped nodes may run too few transactions at once for a convoy.
+    load = replace(load, is_cramped=False)
     situations = checked(Trial(trial.seed, load, trial.plan)).situations
     assert situations["checkout, stored"]
     assert situations["step, stored"]
@@ -61,6 +63,12 @@ def test_no_basket_fails_or_stalls_while_a_node_leaves_and_joins(number: int, si
 def test_fresh_seeds_of_the_baskets_find_nothing(number: int, sim_seed: int) -> None:
     for seed in range(sim_seed + 10 * number, sim_seed + 10 * (number + 1)):
         checked(BASKETS.trial(seed))
+
+
+@pytest.mark.slow
+def test_a_client_waits_for_the_duplicate_of_a_request_whose_rejection_is_not_remembered() -> None:
+    """The network duplicates a basket. The first copy gets ``NotNow``, and the second one is stored."""
+    checked(BASKETS.trial(3243397))
 
 
 @pytest.mark.parametrize(

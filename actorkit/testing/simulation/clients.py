@@ -82,6 +82,8 @@ class _ClientAnswer(msgspec.Struct, frozen=True, array_like=True):
     retry_after_s: float = 0.0
     call_index: int | None = None
     in_doubt: bool = False
+    is_forgotten: bool = False
+    """True for a rejection that is not stored with the key. Another copy of the request is then decided anew."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -118,7 +120,12 @@ class Door:
             outcome = encode_outcome(b"", call.handler.signature.reply.encode(reply))
             answer = _ClientAnswer(request.number, outcome, in_doubt=call.in_doubt)
         except Rejected as refusal:
-            answer = _ClientAnswer(request.number, encode_rejection(b"", refusal), call_index=refusal.call_index)
+            answer = _ClientAnswer(
+                request.number,
+                encode_rejection(b"", refusal),
+                call_index=refusal.call_index,
+                is_forgotten=not refusal.remembered,
+            )
         except Overloaded as full:
             answer = _ClientAnswer(
                 request.number,
@@ -244,7 +251,7 @@ class Client:
         """Returns what is known of the request now that this is the answer to one of its copies; ``None``: nothing
         yet."""
         waiting = self._waiting.get(answer.number)
-        if waiting is None or not answer.error:
+        if waiting is None or not (answer.error or answer.is_forgotten):
             return answer
         if answer.error in _IN_DOUBT:
             waiting.unknown = answer
