@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from actorkit import Limit, Rule, step
 from actorkit.limits.listing import read_limit
 from actorkit.testing.simulation.faults import swarm
+from actorkit.testing.simulation.loop import SimulatedLoop
 
 NAME = "lim-gpu"
 
@@ -40,7 +41,9 @@ def fresh_usage():
 @step
 async def lim_use(name: str, seconds: float, key: str = "", stops_in_s: float = 0) -> None:
     usage.order.append(name)
-    usage.times.append(asyncio.get_running_loop().time())
+    loop = asyncio.get_running_loop()
+    # Each simulated node has a monotonic clock with an origin of its own.
+    usage.times.append(loop.now_s if isinstance(loop, SimulatedLoop) else loop.time())
     for each in (key, None):
         usage.now[each] += 1
         usage.peak[each] = max(usage.peak[each], usage.now[each])

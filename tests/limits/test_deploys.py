@@ -192,4 +192,5 @@ async def test_a_rate_holds_while_shards_move(simulated_cluster, change):
     for run in runs:
         await run.result()
     assert sorted(usage.order) == sorted(f"r{number}" for number in range(100))
-    assert most_within(2, usage.times) <= 11
+    # A step that is late by less than the gap of 0.2 s keeps its turn. So 2 s can have the 12 grants of 2.2 s.
+    assert most_within(2, usage.times) <= 12

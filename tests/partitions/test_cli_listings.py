@@ -8,11 +8,13 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit._node.console.rendering import url
-from tests.alerts.compose import answer
+from actorkit.operations.access import operator_token
 from tests.cli.kit import command
 from tests.node.console.bank import SCHEDULES, ConAccount, con_queue
 from tests.node.console.kit import PROJECT, process
+from tests.operations.notes import ask
 from tests.partitions.filled import ANN, BANNER, BOB, PAGES, RUNS, fill
+from tests.partitions.life_cycle import opened as opened_journal
 from tests.partitions.operated import SHARDS
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
@@ -107,17 +109,20 @@ async def test_listings_show_the_rest_and_fail_and_bulk_actions_do_nothing(journ
 @pytest.mark.long
 async def test_the_console_starts_beside_a_frozen_partition_and_notices_its_return(journal, other, tmp_path):
     """As in cockroachdb/cockroach#16489, where the commands to diagnose an outage hung."""
+    async with opened_journal(journal) as store:
+        bearer = {"Authorization": f"Bearer {operator_token(store.secret)}"}
     async with AsyncExitStack() as opened:
         with other.frozen():
             arguments = "-m", "_actorkit_main", "console", "--journal", journal, "--listen", "127.0.0.1:0"
             console = await opened.enter_async_context(process(tmp_path / "log", *arguments))
+            address = console.origin.removeprefix("http://")
             for path in PAGES:
-                status, html = await answer(console.origin + path)
-                assert (status, BANNER in html) == (200, True), path
+                page = await ask(address, path, bearer)
+                assert (page.status, BANNER in page.text) == (200, True), path
             assert (await run("entities con-account", 1)).stdout.split() == [ANN]
 
         async def has_recovered():
-            return "Partition 1" not in (await answer(console.origin + url()))[1]
+            return "Partition 1" not in (await ask(address, url(), bearer)).text
 
         await until(has_recovered)
-        assert BOB in (await answer(console.origin + url("/entities")))[1]
+        assert BOB in (await ask(address, url("/entities"), bearer)).text
