@@ -148,6 +148,8 @@ async def test_a_write_costs_the_same_beside_subscribers_that_it_does_not_concer
     system = await actor_system(Order)
     await until(lambda: system.ready is None)
     view = system.view(Order.rows)
+    # The first call of a process also inspects the class.
+    await system.get(Order, "first").place("wholesale")
     assert await calls_beside(1_000) <= 1.1 * await calls_beside(100)
 
 
