@@ -192,6 +192,22 @@ async def test_a_clean_restart_raises_neither_epochs_nor_the_generation(server, 
 
 
 @slow
+async def test_an_owner_gives_up_a_shard_by_the_epoch_that_a_crash_has_raised(server, url):
+    """A node whose release has failed reads the epoch from the status. The shard would otherwise never be served."""
+    async with purses.opened(url) as store:
+        taken, *_ = await take_shards(store, [0, 1, 2], owner="me")
+        server.stop()
+        await asyncio.to_thread(server.start)
+        await eventually(lambda: store.announce("me", b""))
+        (raised,) = await store.status([0])
+        assert raised.epoch > taken.epoch
+        (again,) = await store.acquire([2], owner="me")
+        await store.release({2: again.epoch - 1, 0: raised.epoch}, owner="me")
+        await store.release({1: raised.epoch}, owner="another")
+        assert [each.owner for each in await store.status([0, 1, 2])] == ["", "me", "me"]
+
+
+@slow
 async def test_a_new_process_hands_out_no_lost_epoch_and_follows_the_generation_of_a_survivor(server, url):
     async with purses.opened(url) as survivor:
         await take_shards(survivor, [0], owner="me")

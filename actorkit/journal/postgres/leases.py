@@ -11,6 +11,11 @@ from actorkit.journal.records import Acquired, Held, ShardStatus
 
 _STATUS: Final = """SELECT shard, coalesce((SELECT member FROM member WHERE member = owner), ''), shard.epoch, head
     FROM shard JOIN lease USING (shard) WHERE $1::integer[] IS NULL OR shard = ANY($1) ORDER BY shard"""
+_RELEASE: Final = """SELECT {schema}.release($1, ARRAY(
+    SELECT CASE WHEN mine.epoch = shard.epoch THEN lease.epoch ELSE mine.epoch END
+    FROM unnest($1::integer[], $2::bigint[]) WITH ORDINALITY AS mine(shard, epoch, place)
+    LEFT JOIN {schema}.shard USING (shard) LEFT JOIN {schema}.lease USING (shard) ORDER BY place), $3) WHERE {guard}"""
+"""A crash or a fail-over raises a shard's epoch, but not that of its lease. The owner may name either one."""
 
 FUNCTIONS: Final = """
 -- Returns the server's timeline, or 1 on services that forbid or lack the WAL functions.
@@ -76,9 +81,7 @@ class PostgresLeases:
         return [answers[shard] for shard in shards]
 
     async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
-        await self._writes.write(
-            "SELECT {schema}.release($1, $2, $3) WHERE {guard}", list(epochs), list(epochs.values()), stored_name(owner)
-        )
+        await self._writes.write(_RELEASE, list(epochs), list(epochs.values()), stored_name(owner))
 
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         rows = await self._reads.read(_STATUS, None if shards is None else list(shards))
