@@ -22,7 +22,7 @@ class UnpublishedPool(Pool, name="pool"):
     @command
     def reserve_early(self, first: int, end: int) -> None:
         for number in range(first, end):
-            self._grant(1, f"early-{number}")
+            self._grant(1, f"early-{number}", ())
 
 
 class Node:
