@@ -327,7 +327,7 @@ def test_the_default_settings_are_plain_values():
     assert repr(defaults["snapshot_every_events"]) == "1000"
 
 
-@pytest.mark.parametrize(("options", "are_early"), [({}, True), ({"snapshot_every_events": 1000}, False)])
+@pytest.mark.parametrize(("options", "are_early"), [({}, True), ({"snapshot_every_events": 999}, False)])
 async def test_pickled_settings_keep_their_snapshot_interval(actor_system, options, are_early):
     """Settings are pickled on their way to a spawned process."""
     settings = SystemSettings(persistence=PersistenceSettings(calls_max=77, **options))

@@ -131,7 +131,7 @@ async def test_a_smaller_state_gets_more_snapshots(text_bytes, versions):
     assert await snapshot_versions(MemoryJournal(), 1_200, "x" * text_bytes) == versions
 
 
-@pytest.mark.parametrize(("every", "versions"), [(0, []), (100, [*range(100, 1_201, 100)]), (1_000, [1_000])])
+@pytest.mark.parametrize(("every", "versions"), [(0, []), (100, [*range(100, 1_201, 100)]), (1_100, [1_100])])
 @pytest.mark.parametrize("text_bytes", [0, 4_900])
 async def test_an_explicit_interval_holds_for_every_small_state(every, versions, text_bytes):
     assert await snapshot_versions(MemoryJournal(), 1_200, "x" * text_bytes, snapshot_every_events=every) == versions
