@@ -3,10 +3,9 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 
-# Tested versions first: the newest interpreter of a machine may be one that not every dependency has wheels for yet.
 # Each is tried by running it, because a version manager's shim exists even where its version does not.
-CANDIDATES := python3.13 python3.12 python3.11 python3.14 python3 python
-CAPABLE := import sys, venv; sys.exit(sys.version_info < (3, 11))
+CANDIDATES := python3.15 python3 python
+CAPABLE := import sys, venv; sys.exit(sys.version_info < (3, 15))
 PYTHON ?= $(firstword $(foreach python,$(CANDIDATES),$(shell $(python) -c '$(CAPABLE)' >/dev/null 2>&1 && echo $(python))))
 
 VENV ?= .venv
@@ -15,11 +14,6 @@ BIN := $(VENV)/bin
 LOCK ?= requirements.lock
 # The path of uv, which installs the test environments faster than pip. Optional.
 UV ?=
-# The supported versions, oldest first. pyproject.toml has a classifier for each.
-PYTHONS := 3.11 3.12 3.13 3.14 3.15
-OLDEST := $(firstword $(PYTHONS))
-NEWEST := $(lastword $(PYTHONS))
-OLDEST_PYTHON ?= python$(OLDEST)
 ENVIRONMENTS ?= build/environments
 # The interpreter that `make wheel` compiles for, and where it puts the wheel.
 WHEEL_PYTHON ?= $(PYTHON)
@@ -50,19 +44,17 @@ NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 # The parts that install come first, so that a slow install shortens all later parts and starves none.
-LONG := test-newest test-lowest test-system nemesis test-seeds
+LONG := test-newest test-system nemesis test-seeds
 # The tests that .ci/run leaves to .ci/release. pyproject.toml describes the markers.
 RELEASE_CHECK := (heavy or old_release or mutation)
-ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
-FOLDERS_ON_OUTER_PYTHONS := test-folders-on-$(OLDEST) test-folders-on-$(NEWEST)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-slow test-long $(LONG) coverage simulate check docs reference bench bench-release compare plots format lock clean
-.PHONY: test-heavy test-old-releases test-mutations outer-environments test-outer-pythons
+.PHONY: test-heavy test-old-releases test-mutations
 .PHONY: check-source check-mypy check-pyright
-.PHONY: environments test-pythons $(ON_EACH_PYTHON) $(FOLDERS_ON_OUTER_PYTHONS) test-dependencies costs budgets wheel compiled test-compiled
+.PHONY: costs budgets wheel compiled test-compiled
 
 help:
 	@echo 'make run        start the capacity service (NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL))'
@@ -75,7 +67,7 @@ help:
 	@echo 'make clean      remove the environment, caches and build results (journals stay)'
 	@echo
 	@echo 'docs/contributing names the targets for releases and special changes.'
-	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.11 or newer) VENV=$(VENV)'
+	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.15 or newer) VENV=$(VENV)'
 
 run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
@@ -90,34 +82,6 @@ test-old-releases: MARKERS := old_release
 test-mutations: MARKERS := mutation
 test-slow test-heavy test-old-releases test-mutations: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '$(MARKERS) and not long' $(PYTEST_ARGS)
-
-# pyproject.toml describes the markers that --marked selects.
-# Hypothesis draws other inputs on each Python, so its tests would be a new search.
-$(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated $(MORE_TERMS)' \
-		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(PYTEST_ARGS)
-
-# These folders depend most on asyncio and msgspec, and take too long to be marked each_python.
-$(FOLDERS_ON_OUTER_PYTHONS): test-folders-on-%: $(ENVIRONMENTS)/%/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated and not each_python' \
-		--junitxml=$(ENVIRONMENTS)/folders-$*.xml tests/actor tests/costs tests/persistence/test_*.py tests/workflow $(PYTEST_ARGS)
-
-# The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
-test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions and (not slow or even_if_slow)' \
-		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(PYTEST_ARGS)
-
-test-pythons:
-	$(MAKE) --jobs $(WORKERS) environments
-	$(MAKE) --keep-going $(ON_EACH_PYTHON) $(FOLDERS_ON_OUTER_PYTHONS) test-dependencies
-
-environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
-
-# The part of test-pythons that runs for each change.
-test-outer-pythons: outer-environments
-	$(MAKE) --keep-going MORE_TERMS='and not $(RELEASE_CHECK)' test-python-$(OLDEST) test-python-$(NEWEST)
-
-outer-environments: $(ENVIRONMENTS)/$(OLDEST)/.ready $(ENVIRONMENTS)/$(NEWEST)/.ready
 
 wheel:
 	@command -v $(firstword $(CC)) >/dev/null || { \
@@ -137,6 +101,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
 	@touch $@
 
+# pyproject.toml describes the markers that --marked selects.
 COMPILED_TESTS ?= --marked=compiled
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml requirements.lock $(COMPILED)/tree
@@ -151,7 +116,7 @@ budgets: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs --write
 
 # test-long sets LONG_END, a Unix time. Each part gets a percentage of the time that is left when its tests start.
-test-newest test-lowest: SHARE := 12
+test-newest: SHARE := 12
 test-system nemesis: SHARE := 20
 test-seeds: SHARE := 100
 ifdef LONG_END
@@ -179,19 +144,14 @@ test-system: $(VENV)/.ready-to-develop
 	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long $(SYSTEM_TESTS) \
 		--sim-seed=$(SEED) $(PYTEST_ARGS)
 
-# Each starts from a new environment with the locked versions, and then changes them.
-test-newest: VERSIONS = --upgrade --upgrade-strategy eager -e '.[dev]'
-test-newest: MARKERS = not long
-# Naming OpenTelemetry's SDK makes pip choose the one that fits the API.
-test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.support.lowest_versions) opentelemetry-sdk
-test-lowest: MARKERS = not long and not locked_versions
-test-newest test-lowest: test-%:
-	rm -rf build/$*
-	$(MAKE) VENV=build/$* build/$*/.ready-to-develop
-	build/$*/bin/python -m pip install --quiet --disable-pip-version-check $(VERSIONS)
+# Starts from a new environment with the locked versions, and then upgrades them.
+test-newest:
+	rm -rf build/newest
+	$(MAKE) VENV=build/newest build/newest/.ready-to-develop
+	build/newest/bin/python -m pip install --quiet --disable-pip-version-check --upgrade --upgrade-strategy eager -e '.[dev]'
 	@echo 'Versions that differ from $(LOCK):'
-	@build/$*/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
-	PYTHONHASHSEED=0 build/$*/bin/python $(PYTEST) --timeout 240 -m '$(MARKERS)' $(SAMPLE) $(PYTEST_ARGS)
+	@build/newest/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
+	PYTHONHASHSEED=0 build/newest/bin/python $(PYTEST) --timeout 240 -m 'not long' $(SAMPLE) $(PYTEST_ARGS)
 
 # Tracing slows the tests down, so they get more time. The report is printed even if a test fails.
 coverage: export COVERAGE_FILE := $(abspath build/coverage/data)
@@ -251,14 +211,13 @@ format: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check --fix $(LINTED)
 	$(BIN)/python -m ruff format $(LINTED)
 
-# Locks with the oldest Python. Its NumPy and ContourPy have no wheels for the newest, which gets any version of them.
 lock:
 	rm -rf build/lock
-	$(OLDEST_PYTHON) -m venv build/lock
+	$(PYTHON) -m venv build/lock
 	build/lock/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
 	build/lock/bin/python -m pip freeze --exclude-editable >build/lock/versions
 	{ echo '# Written by "make lock" for "pip install --constraint": versions. What is needed, pyproject.toml says.'; \
-		sed -E 's/^(contourpy|numpy)==.*/&; python_version < "$(NEWEST)"/' build/lock/versions; } >$(LOCK)
+		cat build/lock/versions; } >$(LOCK)
 	rm -rf build/lock
 
 clean:
@@ -269,8 +228,8 @@ clean:
 # would use, which apt downloads without root.
 $(BIN)/python:
 	@test -n "$(PYTHON)" || { \
-		echo 'No Python 3.11 or newer was found that can make virtual environments.' >&2; \
-		echo 'Install one (on Debian and Ubuntu: apt install python3 python3-venv), or name it: make PYTHON=/path/to/python3' >&2; \
+		echo 'No Python 3.15 or newer was found that can make virtual environments.' >&2; \
+		echo 'Install one (as with: uv python install 3.15), or name it: make PYTHON=/path/to/python3' >&2; \
 		exit 1; }
 	$(PYTHON) -m venv --without-pip $(VENV)
 	@$@ -m ensurepip --default-pip >/dev/null 2>&1 || ( \
@@ -298,7 +257,3 @@ $(VENV)/.ready-to-develop: pyproject.toml $(LOCK) tests/support/typescript/packa
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.support.programs
 	@touch $(VENV)/.ready-to-run $(VENV)/.ready-to-test $@
-
-$(ENVIRONMENTS)/%/.ready: pyproject.toml $(LOCK) | $(VENV)/.ready-to-develop
-	$(BIN)/python -m tests.support.environments $* $(@D) $(LOCK) $(if $(filter $(OLDEST),$*),--lowest)
-	@touch $@

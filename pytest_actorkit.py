@@ -62,7 +62,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 @pytest.hookimpl(hookwrapper=True)
 def pytest_load_initial_conftests(
     early_config: pytest.Config, parser: pytest.Parser, args: list[str]
-) -> Generator[None, Any, None]:
+) -> Generator[None, Any]:
     """Add only the options that this run uses and the project does not define. pytest refuses a duplicate."""
     # pytest has taken the value of an unknown option for a path, and would skip the conftest.py of ``testpaths``.
     paths: list[str] = early_config.known_args_namespace.file_or_dir
@@ -226,7 +226,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 @pytest.hookimpl(hookwrapper=True)  # `wrapper=True` needs pluggy 1.1
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """A failed test says how to run it again."""
     outcome = yield
     seed = _seeds.get(item)

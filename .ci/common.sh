@@ -51,20 +51,8 @@ fi
 step "install uv"
 installer="$scratch/installer/bin/python"
 if python3 -m venv "$scratch/installer" &&
-  "$installer" -m pip install --quiet --disable-pip-version-check --only-binary=:all: uv==0.13.15; then
+  "$installer" -m pip install --quiet --disable-pip-version-check --only-binary=:all: uv==0.14.1; then
   export UV="$scratch/installer/bin/uv" UV_CACHE_DIR="$scratch/uv-cache"
-fi
-
-# conda-forge builds Python with profile-guided optimization. A default build, such as pyenv's, needs a third more time.
-if [ -z "${PYTHON:-}" ]; then
-  step "install Python"
-  if "$installer" -m pip install --quiet --disable-pip-version-check --constraint requirements.lock py-rattler &&
-    timeout 300 "$installer" -m tests.support.programs python "$scratch/python" '3.11.*' &&
-    "$scratch/python/bin/python" -c 'import ensurepip, sqlite3, ssl'; then
-    export PYTHON="$scratch/python/bin/python"
-  else
-    echo "Python could not be installed from conda-forge. The one on the PATH is used instead." >&2
-  fi
 fi
 
 # A server that a test has killed syncs its whole file system, which stalls the commits of other tests for seconds.

@@ -67,7 +67,7 @@ class LogWriter:
             try:
                 # For people and for programs alike.
                 self._write(f'{{"event": "log.lines_lost", "lines": {lost}}}\n{text}' if lost else text)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 # The disk is full, or nobody reads any more.
                 with self._changed:
                     self._lost += lost + 1

@@ -205,14 +205,14 @@ def _indented(text: str) -> str:
 def _is_terminal(stream: TextIO) -> bool:
     try:
         return stream.isatty()
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return False
 
 
 def _has_descriptor(stream: TextIO) -> bool:
     try:
         return stream.fileno() >= 0
-    except (AttributeError, NotImplementedError, OSError, TypeError, ValueError):
+    except AttributeError, NotImplementedError, OSError, TypeError, ValueError:
         return False
 
 

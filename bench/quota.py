@@ -80,7 +80,7 @@ def _supervise(cores: float) -> None:
                 for child in list(children):
                     try:
                         child.enforce()
-                    except (OSError, psutil.NoSuchProcess):
+                    except OSError, psutil.NoSuchProcess:
                         children.remove(child)
         finally:
             for child in children:

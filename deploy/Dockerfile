@@ -6,7 +6,7 @@
 # It has actorkit in pure Python. For the compiled form, add --build-arg COMPILED=1.
 
 # A compiled wheel fits one version of Python, so both stages start from this image.
-FROM python:3.12-slim AS base
+FROM python:3.15-slim AS base
 
 FROM base AS wheel
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev

@@ -17,7 +17,7 @@ jobs:
     # Debian has every program that .ci/run installs. Ubuntu's chromium is a snap.
     runs-on: ubuntu-latest
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # The tests kill processes, and an init process must reap their orphans. Chromium needs the shared memory.
       options: --init --shm-size=1g
     timeout-minutes: 60

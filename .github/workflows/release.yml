@@ -13,11 +13,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [run, heavy, old-releases, mutations, pythons, compiled]
+        part: [run, heavy, old-releases, mutations, compiled]
     # ci.yml has the reasons for this container and this checkout.
     runs-on: ubuntu-latest
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --shm-size=1g
     steps:
       - uses: actions/checkout@v4
@@ -53,7 +53,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: pipx run --spec 'cibuildwheel>=3.1' cibuildwheel --output-dir dist
+      - run: pipx run --spec 'cibuildwheel>=4.4' cibuildwheel --output-dir dist
       - uses: actions/upload-artifact@v4
         with:
           name: compiled-${{ matrix.os }}

@@ -11,14 +11,12 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import cache
 from traceback import walk_tb
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from actorkit import logs
 from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.open_files import raise_files_max
 from actorkit.errors import JournalFailed
-
-R = TypeVar("R")
 
 _log = logs.get_logger("actorkit.node")
 _EXIT_STATUS_AFTER_FAILED_SYNC: Final = 70
@@ -31,7 +29,7 @@ _handled: Final[dict[int, object]] = {}
 _forking: Final = threading.local()
 
 
-def run(main: Coroutine[Any, Any, R]) -> R:
+def run[R](main: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine like `asyncio.run`, with the signal handling and tuning that a server needs.
 
     SIGTERM or Ctrl-C cancels `main`, so an `async with ActorSystem(...)` block exits and hands off its shards. The
@@ -55,7 +53,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def _until_signal(main: Coroutine[Any, Any, R]) -> R:
+async def _until_signal[R](main: Coroutine[Any, Any, R]) -> R:
     loop = asyncio.get_running_loop()
     task = loop.create_task(main)
     received: list[int] = []

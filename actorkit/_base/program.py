@@ -7,9 +7,7 @@ Outside such a test, all do. ``testing/simulation/programs.py`` replaces it.
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
 class Program:
@@ -26,7 +24,7 @@ class Program:
 running = Program()
 
 
-def entity_classes(base: type[_T]) -> list[type[_T]]:
+def entity_classes[T](base: type[T]) -> list[type[T]]:
     """Return the program's entity classes that derive directly from ``base``.
 
     Call it as ``program.entity_classes``: the test suite replaces it, to hide the classes of other tests.

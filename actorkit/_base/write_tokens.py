@@ -142,7 +142,7 @@ def _decode_one(token: str) -> list[_Entry]:
     try:
         data = urlsafe_b64decode(token[:TOKEN_MAX_CHARS] + "==")[:-_CHECKSUM_BYTES]
         entries = [_Entry(*each) for each in _ENTRY.iter_unpack(data[1:])]
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         data = b""
         entries = []
     if not data.startswith(_FORMAT) or len(entries) > ENTITIES_MAX or _text(data) != token:

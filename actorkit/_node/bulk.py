@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Coroutine, Iterable
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -14,8 +14,6 @@ from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Rejected, UnreadableReply
 from actorkit.persistence.calls import Call
 from actorkit.persistence.overload.retries import RetryBudget
-
-R = TypeVar("R")
 
 _PAUSE_FIRST_S: Final = 0.4
 _PAUSE_MAX_S: Final = 6.4
@@ -25,7 +23,7 @@ _ATTEMPTS_OF_MANY: Final = 20
 _budget: Final = RetryBudget()
 
 
-class CallOutcome(msgspec.Struct, Generic[R], frozen=True):
+class CallOutcome[R](msgspec.Struct, frozen=True):
     """How one call of `call_many` has ended."""
 
     id: str
@@ -38,7 +36,7 @@ class CallOutcome(msgspec.Struct, Generic[R], frozen=True):
     """A `Rejected`, or an error that needs a fix: `HandlerFailed`, `RecoveryFailed` or `UnreadableReply`."""
 
 
-async def with_retries(call: Coroutine[Any, Any, R]) -> R:
+async def with_retries[R](call: Coroutine[Any, Any, R]) -> R:
     """Make a call, and repeat it while that is safe: `await with_retries(pool.reserve(3))`.
 
     A call is repeated after `Overloaded` and `Unavailable`. After `OutcomeUnknown`, it is repeated only if it has an
@@ -55,9 +53,9 @@ async def with_retries(call: Coroutine[Any, Any, R]) -> R:
     return cast("R", await _repeated(_used_up(call, "with_retries"), _ATTEMPTS, has_budget=True))
 
 
-async def call_many(
+async def call_many[R](
     calls: Iterable[Coroutine[Any, Any, R]] | AsyncIterable[Coroutine[Any, Any, R]], *, in_flight_max: int = 100
-) -> AsyncGenerator[CallOutcome[R], None]:
+) -> AsyncGenerator[CallOutcome[R]]:
     """Make any number of calls, a bounded number at a time, and yield their outcomes in the order of the calls.
 
     Each command needs an idempotency key that is the same when the program runs again. A second run then repeats no
@@ -109,7 +107,7 @@ async def call_many(
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _as_async(items: Iterable[R]) -> AsyncGenerator[R, None]:
+async def _as_async[R](items: Iterable[R]) -> AsyncGenerator[R]:
     for item in items:
         yield item
 
@@ -205,7 +203,7 @@ async def _repeated(call: Call[Any], attempts: int, *, has_budget: bool) -> Any:
         fresh: Call[Any] = Call(call.target, call.pid, call.handler, call.args, call.key, call.deadline_s, call.trace)
         try:
             reply = await fresh
-        except (Rejected, HandlerFailed):
+        except Rejected, HandlerFailed:
             _budget.succeeded()
             raise
         except CallError as error:

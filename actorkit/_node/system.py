@@ -11,7 +11,7 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, cast, overload
 from uuid import UUID
 
 from actorkit import logs
@@ -76,13 +76,6 @@ if TYPE_CHECKING:
     from actorkit.workflow.runner.host import RunHost
 
 
-A = TypeVar("A", bound="PersistentActor[Any, Any] | ShardedActor")
-E = TypeVar("E", bound=Event)
-M = TypeVar("M")
-R = TypeVar("R")
-S = TypeVar("S", bound=State)
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 _Task = Callable[["ActorSystem", int], Awaitable[object]]
 
 _FORKED: Final = (
@@ -498,9 +491,9 @@ class ActorSystem:
     # ------------------------------------------------------------------------------------------------------- entities
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A: PersistentActor[Any, Any] | ShardedActor](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get[T](self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Return a reference to an entity, a sharded actor or a workflow run. This does no I/O.
 
@@ -568,7 +561,7 @@ class ActorSystem:
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""
 
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
         /,
@@ -578,7 +571,7 @@ class ActorSystem:
         deadline_s: float | None = None,
     ) -> T: ...
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
         /,
@@ -588,7 +581,7 @@ class ActorSystem:
         deadline_s: float | None = None,
     ) -> T | None: ...
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
         /,
@@ -597,7 +590,7 @@ class ActorSystem:
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
     ) -> T: ...
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
@@ -711,7 +704,7 @@ class ActorSystem:
         self._check_here()
         await self.runner.pauses.change(name_of(workflow), None, idempotency_key)
 
-    async def state_at(
+    async def state_at[S: State](
         self,
         cls: type[PersistentActor[S, Any]],
         id: str,
@@ -752,9 +745,9 @@ class ActorSystem:
         )
         return cast("Past[S]", past)
 
-    def events(
+    def events[E: Event](
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0
-    ) -> AsyncGenerator[EventEnvelope[E], None]:
+    ) -> AsyncGenerator[EventEnvelope[E]]:
         """Follow one entity: yield its stored events, then each new one as soon as it is committed.
 
         It works on any node, does not activate the entity, and continues through fail-overs and outages of the journal.
@@ -776,7 +769,7 @@ class ActorSystem:
         entity_type.require_past("follow its events")
         return self._event_feeds.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
-    def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
+    def view[R](self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
         """Return the read model of a published method or of a presence: `system.view(Pool.availability)`.
 
         The view is complete when the system is `ready`. An earlier read that may lack entries raises `Unavailable`.
@@ -856,7 +849,7 @@ class ActorSystem:
 
     # --------------------------------------------------------------------------------------------------------- actors
 
-    def spawn(
+    def spawn[M](
         self, factory: Callable[[], Actor[M]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[M]:
         """Start a top-level plain actor. It has no journal, is not sharded, and ends with the process.

@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 _LIBRARY_FOLDERS: Final = ("site-packages", "dist-packages")
 
@@ -152,10 +152,8 @@ class _Factory:
 
     def _create(self, work: Any, options: dict[str, Any]) -> asyncio.Task[Any]:
         """Create the task as the loop would without this factory."""
-        task: asyncio.Task[Any]
         if self._previous is not None:
-            task = self._previous(self._loop, work, **options)
-            return task
+            return cast("asyncio.Task[Any]", self._previous(self._loop, work, **options))
         current = self._loop.get_task_factory()
         self._loop.set_task_factory(None)
         try:

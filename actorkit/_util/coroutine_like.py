@@ -5,12 +5,11 @@ take every coroutine for one of its instances.
 """
 
 import inspect
-import sys
 from collections.abc import Coroutine
 from datetime import date, time, timedelta
 from enum import Enum
 from numbers import Number
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
 
 from actorkit._util.old_runs import is_in_old_run
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 
 else:
 
-    class CoroutineLike(Generic[R]):
+    class CoroutineLike[R]:
         """At run time, ``Coroutine`` recognizes a class by its methods."""
 
         __slots__ = ()
@@ -40,16 +39,11 @@ else:
             return NotImplemented
 
 
-def looks_async(function: R) -> R:
+def looks_async[R](function: R) -> R:
     """Mark a plain function that returns a coroutine, so that ``inspect.iscoroutinefunction`` accepts it.
 
     Starlette runs an unmarked background task in a thread, and never awaits its result.
     """
     marked: Any = function
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(marked)
-    else:
-        # In Python 3.11 an instruction creates a coroutine, so the flag alone does not change what a call does.
-        code = marked.__code__
-        marked.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
+    inspect.markcoroutinefunction(marked)
     return function

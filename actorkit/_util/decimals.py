@@ -22,11 +22,9 @@ from decimal import (
     setcontext,
 )
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit._util.lazy_logger import LazyLogger
-
-R = TypeVar("R")
 
 _log = LazyLogger("actorkit.node")
 _arithmetic = attrgetter("prec", "rounding", "Emin", "Emax", "traps")
@@ -84,7 +82,7 @@ class _NodeDecimals(threading.local):
         # Later, because the checks of a handler would blame it for the log's I/O.
         loop.call_soon(lambda: _log.warning("node.decimal_context_ignored", used=used, ignored=ignored, hint=_HINT))
 
-    def run(self, function: Callable[..., R], *args: Any) -> R:
+    def run[R](self, function: Callable[..., R], *args: Any) -> R:
         """Call a function in the node's context. Without a node, as in ``given``, the caller's context stays."""
         loop = None
         if self._loop is not None:

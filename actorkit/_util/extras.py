@@ -9,7 +9,7 @@ _POSTGRES: Final = ("asyncpg", "scramp")
 _TABLES: Final = (*_POSTGRES, "sqlalchemy[asyncio]")
 
 EXTRAS: Final[dict[str, tuple[str, ...]]] = {
-    "archive": ("obstore", "zstandard"),
+    "archive": ("obstore",),
     "asgi": ("uvicorn", "websockets"),
     "erasure": ("cryptography",),
     "kafka": (*_TABLES, "aiokafka"),

@@ -8,20 +8,14 @@ from __future__ import annotations
 
 import gc
 import os
-import sys
 import threading
 from typing import Final, Self
 
 _YOUNG_OBJECTS: Final = 20_000
 _YOUNG_PASSES: Final = 50
 
-_DEFAULT_YOUNG: Final = 2_000 if sys.version_info >= (3, 13) else 700
-_TUNED: Final = {(_DEFAULT_YOUNG, 10, 10): (_YOUNG_OBJECTS, _YOUNG_PASSES, 10)}
-"""The tuned thresholds for each of Python's defaults. The third stays, since it bounds long-lived garbage."""
-if sys.version_info >= (3, 14):
-    # The incremental collector of the early 3.14 releases reports 0 as its third threshold. Its second one divides the
-    # speed at which old objects are scanned, so a higher value would let garbage pile up.
-    _TUNED[_DEFAULT_YOUNG, 10, 0] = (_YOUNG_OBJECTS, 10, 0)
+_TUNED: Final = {(2_000, 10, 10): (_YOUNG_OBJECTS, _YOUNG_PASSES, 10)}
+"""The tuned thresholds for Python's defaults. The third stays, since it bounds long-lived garbage."""
 
 _active: Final[set[GCTuning]] = set()
 _replaced: Final[dict[tuple[int, int, int], tuple[int, int, int]]] = {}

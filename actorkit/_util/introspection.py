@@ -1,25 +1,19 @@
-"""Inspects users' functions and their callers in the same way on each supported Python."""
+"""Inspects users' functions and their callers."""
 
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
-_OPTIONS: dict[str, Any] = {}
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _OPTIONS["annotation_format"] = Format.FORWARDREF
-
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Like ``inspect.signature``, which since Python 3.14 raises ``NameError`` for an annotation that is undefined.
+    """Like ``inspect.signature``, which raises ``NameError`` for an annotation that is undefined.
 
     Such a name may be imported only for type checkers, or be defined further down in its module.
     """
-    return inspect.signature(function, **_OPTIONS)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
@@ -33,7 +27,7 @@ def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
 
 
 def is_in_task_repr() -> bool:
-    """Return whether ``repr(task)`` has called the caller. Newer Pythons test the task's coroutine for truth."""
+    """Return whether ``repr(task)`` has called the caller. It tests the task's coroutine for truth."""
     frame = inspect.currentframe()
     # A compiled caller has no frame.
     for _ in range(2):

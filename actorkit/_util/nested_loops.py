@@ -1,7 +1,7 @@
 """Runs an event loop of our own on a thread that may already run one.
 
 asyncio exports these functions for authors of event loops and tasks, although their names begin with an underscore.
-``tests/cpython/test_asyncio.py`` checks them on each supported Python.
+``tests/cpython/test_asyncio.py`` checks them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def enter_loop(loop: AbstractEventLoop) -> Suspended:
     """Makes ``loop`` the running loop, with no current task. Returns the argument for ``leave_loop``."""
     outer = _get_running_loop()
     task = None
-    # Python 3.14 and later keep one current task for each thread, where earlier versions keep one for each loop.
+    # asyncio keeps one current task for each thread, not for each loop.
     if outer is not None and (task := current_task(outer)) is not None:
         _leave_task(outer, task)
     _set_running_loop(loop)

@@ -27,7 +27,7 @@ def unread_s(transport: asyncio.BaseTransport) -> float:
     try:
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED_MS.size)
         milliseconds: int = _LAST_DATA_RECEIVED_MS.unpack(info)[0]
-    except (OSError, ValueError, struct.error):
+    except OSError, ValueError, struct.error:
         # The socket is closed, or does not use TCP.
         return 0.0
     return milliseconds / 1000

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from actorkit._util.backoff import backoff_s
 from actorkit._util.lazy_logger import LazyLogger
 
-_T = TypeVar("_T")
 _Work: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 _log = LazyLogger("actorkit.node")
@@ -48,7 +47,7 @@ class Tasks:
         self._endless: dict[asyncio.Task[Any], Callable[[], None] | None] = {}
         """The tasks that must not return, each with the function that restarts it, if it has one."""
 
-    def begin(self, work: Coroutine[Any, Any, _T], name: str = "") -> asyncio.Task[_T]:
+    def begin[T](self, work: Coroutine[Any, Any, T], name: str = "") -> asyncio.Task[T]:
         """Run work that ends by itself."""
         loop = self._loop or asyncio.get_running_loop()
         task = loop.create_task(work, name=name or self._name)

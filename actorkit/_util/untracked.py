@@ -22,11 +22,9 @@ from collections.abc import Callable
 from dataclasses import is_dataclass
 from gc import is_tracked
 from types import MemberDescriptorType
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
-
-T = TypeVar("T")
 
 _NEWEST_PYTHON: Final = (3, 15)
 """Check the reasons above before you raise this."""
@@ -49,7 +47,7 @@ def _find_untrack() -> Callable[[object], object] | None:
 _untrack: Final = _find_untrack()
 
 
-def untracked(container: T) -> T:
+def untracked[T](container: T) -> T:
     """Untrack and return a list, set, tuple, struct or dataclass that will never be part of a reference cycle.
 
     Any other object is returned as it is.

@@ -5,16 +5,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from actorkit._base.ids import ActorPath
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.actor.timers import Timers
 from actorkit.clock import Clock, Randomness
-
-M = TypeVar("M")
-N = TypeVar("N")
 
 
 class Signal:
@@ -36,7 +33,7 @@ class Terminated(Signal):
     """The exception that stopped the actor, or `None` if it was asked to stop."""
 
 
-class Actor(Generic[M]):
+class Actor[M]:
     """The base class of plain actors: in-memory objects that handle one message at a time.
 
     Each hook may be a plain `def` or `async`, and the next message waits until it returns. A plain `def` blocks the
@@ -103,7 +100,7 @@ class ActorContext(ABC):
         """The running children, oldest first."""
 
     @abstractmethod
-    def spawn(
+    def spawn[N](
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
         """Starts a child actor, with the arguments of `ActorSystem.spawn`. Its name is unique among its siblings.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from threading import get_ident
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from actorkit import logs
 from actorkit._base.ids import ActorPath
@@ -15,10 +15,8 @@ from actorkit.actor.dead_letters import Reason
 from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
 
-M = TypeVar("M")
 
-
-class ActorRef(Generic[M]):
+class ActorRef[M]:
     """A reference to one plain actor.
 
     It stays valid across restarts, but does not reach another actor that is later spawned under the same path. Use it

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit import logs
 from actorkit._base.ids import ActorPath
@@ -18,8 +18,6 @@ from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
 from actorkit.clock import Clock, Randomness
 from actorkit.errors import ConfigurationError
-
-N = TypeVar("N")
 
 _CANCEL_GRACE_S: Final = 0.1
 """The time that ``shutdown`` gives cancelled actors to end, beyond its deadline."""
@@ -58,7 +56,7 @@ class ActorRuntime:
         """Number of living actors, without the guardian."""
         return 0 if self._guardian is None else sum(1 for _ in self._guardian.below())
 
-    def spawn(
+    def spawn[N](
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
         """Starts a top-level actor. `factory`, `name` and `mailbox` are as for `ActorContext.spawn`.

@@ -163,7 +163,7 @@ def _takes(function: Any, count: int) -> bool:
     """Return whether ``function`` can be called with this many positional arguments."""
     try:
         signature_of(function).bind(*[None] * count)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import click
 
@@ -36,8 +36,6 @@ from actorkit.remoting.tls import TlsContexts, mutual_tls
 if TYPE_CHECKING:
     from actorkit.journal.protocols import Store
 
-F = TypeVar("F", bound=Callable[..., Any])
-S = TypeVar("S")
 Database = Literal["journal", "database"]
 
 _META: Final = "actorkit.config"
@@ -93,7 +91,7 @@ class Config:
             found[_LOCKS] = Given(tidied(self.environment[_LOCKS_VARIABLE]), _LOCKS_VARIABLE, Layer.ENVIRONMENT)
         return found
 
-    def settings(self, defaults: S, *within: str) -> S:
+    def settings[S](self, defaults: S, *within: str) -> S:
         """Return a settings object, such as ``PostgresSettings()``, with the values of the table ``within``."""
         return changed(defaults, self.given_settings(defaults, within), within)
 
@@ -156,7 +154,7 @@ class Config:
 
         return SqliteJournal(local.file, settings=self.settings(SqliteSettings(), "sqlite"))
 
-    def engine(self, url: str, engine_of: Callable[..., S]) -> S:
+    def engine[S](self, url: str, engine_of: Callable[..., S]) -> S:
         """Create the engine for the projections' database. The caller imports ``engine_of``, which needs an extra."""
         with placed(self.place_of_url("database", url)):
             return engine_of(url, password=self.password("database", url))
@@ -314,7 +312,7 @@ def _use_urls(context: click.Context, _: click.Parameter, file: str | None) -> N
     context.default_map = urls
 
 
-def config_option(
+def config_option[F: Callable[..., Any]](
     command: F,
     read: Callable[[click.Context, click.Parameter, Any], None] = _use_urls,
     help: str = "The nodes' TOML file, for its URLs, passwords and settings.",

@@ -71,7 +71,7 @@ def read_entries(file: Path) -> dict[Key, Given]:
         if shown(str(file)) == str(file):
             name = str(file.absolute())
         raise ConfigError(f"The configuration file {name} cannot be read: {why_unreadable(error)}.") from None
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         raise ConfigError(
             f"{file} has a number that is too long, or a value that is nested too deeply. Correct it."
         ) from None

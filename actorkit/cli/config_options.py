@@ -5,15 +5,13 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import click
 
 from actorkit._util.stray_text import tidied
 from actorkit.cli.config_file import ConfigError, Given
 from actorkit.cli.config_values import Setting
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 URL_KEYS: Final = ("journal", "database")
 """These values are not tidied, because a file may exist under the name as it is written. See ``meant_file``."""
@@ -111,7 +109,7 @@ class TidyArgument(_Tidy, click.Argument):
     """An argument that ignores white space and quotes around its value."""
 
 
-def env_option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
+def env_option[F: Callable[..., Any]](name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     """An option that an ``ACTORKIT_`` environment variable can also set."""
     variables = [f"ACTORKIT_{each.lstrip('-').upper().replace('-', '_')}" for each in (name, *aliases)]
     attributes.setdefault("show_default", True)

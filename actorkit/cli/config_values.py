@@ -10,14 +10,12 @@ from contextlib import suppress
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from actorkit.cli.config_file import ConfigError, Given, Key
 from actorkit.errors import ConfigurationError
-
-S = TypeVar("S")
 
 _SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([KMG])iB?", re.ASCII | re.IGNORECASE)
 _UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
@@ -167,7 +165,7 @@ def _setting(name: str, annotation: Any, default: object, table: Key) -> Setting
     return Setting(name, annotation, is_optional=False, default=default, table=table)
 
 
-def changed(defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
+def changed[S](defaults: S, given: Mapping[Key, Given], within: Key = ()) -> S:
     """Return ``defaults`` with the given values. Everything else keeps its default, also in a group that changes."""
     cls = cast("Any", type(defaults))
     changes: dict[str, object] = {}

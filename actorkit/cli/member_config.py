@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import click
 from click.core import ParameterSource
@@ -25,8 +25,6 @@ from actorkit.cli.config_options import URL_KEYS, expected_of, is_list, set_vari
 from actorkit.cli.config_values import settings_in
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _COMMANDS: Final = ("node", "worker")
 """The tables whose keys apply to one command only."""
@@ -140,7 +138,7 @@ def blaming(name: str) -> Generator[None]:
         raise placed from None
 
 
-def member_config_option(command: F) -> F:
+def member_config_option[F: Callable[..., Any]](command: F) -> F:
     """Add ``--config`` to a ``MemberCommand``. It replaces the ``--config`` of a decorator that stands above it."""
     help = "A TOML file with these options and all settings. The command line and the environment override it."
     return config_option(command, _read, help)

@@ -7,7 +7,7 @@ import getpass
 import socket
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import click
 from rich.console import Console, RenderableType
@@ -26,8 +26,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
 from actorkit.persistence.call_context import context
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _OPERATOR_MAX_CHARS = 100
 _ESTIMATED_BY_S = 600.0
 """The period over which the speed is averaged to estimate the remaining time. A few seconds would be erratic."""
@@ -38,7 +36,7 @@ _journal_option = env_option(
 as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 
 
-def journal_option(command: F) -> F:
+def journal_option[F: Callable[..., Any]](command: F) -> F:
     """Add ``--journal``, and ``--config``, which can give its value."""
     return _journal_option(config_option(command))
 
@@ -128,7 +126,7 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
 def _operator() -> str:
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
+    except KeyError, OSError:  # a container's user may have no name
         user = "unknown"
     name = variable("ACTORKIT_OPERATOR") or f"{user}@{socket.gethostname()}"
     return printable(name.encode(errors="replace").decode())[:_OPERATOR_MAX_CHARS]

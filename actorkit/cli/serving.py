@@ -7,7 +7,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 import structlog
@@ -39,8 +39,6 @@ from actorkit.journal.sqlite_paths import meant_file
 from actorkit.remoting.security import advertised, host_and_port
 from actorkit.workers import Worker
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _OPERATIONS: Final = "127.0.0.1:9180"
 _READY_POLL_S: Final = 0.02
@@ -55,7 +53,7 @@ modules_argument = click.argument(
 )
 
 
-def _with(command: F, *options: Callable[[F], F]) -> F:
+def _with[F: Callable[..., Any]](command: F, *options: Callable[[F], F]) -> F:
     for option in reversed(options):
         command = option(command)
     return command
@@ -67,7 +65,7 @@ def _default_operations() -> str:
     return _OPERATIONS
 
 
-def member_options(command: F) -> F:
+def member_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options of every member of a cluster."""
     return _with(
         command,
@@ -112,7 +110,7 @@ def member_options(command: F) -> F:
     )
 
 
-def password_options(database: Database, of: str) -> Callable[[F], F]:
+def password_options[F: Callable[..., Any]](database: Database, of: str) -> Callable[[F], F]:
     """Return a decorator that adds the two options for a PostgreSQL password that rotates."""
     return lambda command: _with(
         command,
@@ -242,7 +240,7 @@ def report_checked() -> None:
     click.echo("The configuration is valid.")
 
 
-def pool_options(command: F) -> F:
+def pool_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options of a ``Worker``."""
     return _with(
         command,

@@ -207,7 +207,7 @@ class Api:
                 await self.system.admit(transport=exchange.transport)
             try:
                 route, id = self._find(exchange)
-            except (Problem, InvalidId):
+            except Problem, InvalidId:
                 # Only a client that may read the document learns which routes exist.
                 await self._allow(ApiCall("openapi", None, "", "openapi", {}, exchange.headers, exchange.native))
                 raise

@@ -128,7 +128,7 @@ class EventsRoute(Route):
                 deletion = await newest_origin(system.store, stream, None, None)
                 if cursor.version and cursor.version >= deletion - 1:
                     await _check_reached(system, stream, cursor)
-        except (TimeoutError, JournalUnavailable):
+        except TimeoutError, JournalUnavailable:
             return None
         if 0 < cursor.version < deletion - 1 and Deleted not in self._messages:
             raise Problem(409, "entity-deleted", f"The entity was deleted after that version. {_START_AGAIN}")

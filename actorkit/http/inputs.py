@@ -157,7 +157,7 @@ class Body:
             if fault:
                 return self._read_misfit(root, fault, settings)
             return self._decoded(root, check)
-        except (ValueTooLarge, DeclarationError):
+        except ValueTooLarge, DeclarationError:
             raise
         except (*UNDECODABLE, TypeError) as error:
             raise _undecodable(self.subject, error) from None

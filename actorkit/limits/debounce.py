@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 from datetime import timedelta
-from typing import Any, Final, Generic, ParamSpec, Protocol
+from typing import Any, Final, Protocol
 
 from actorkit._util.coroutine_like import looks_async
 from actorkit.errors import ConfigurationError, InvalidId
@@ -18,8 +18,6 @@ from actorkit.persistence.state import State, applies
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.beginnings import without_marks
 from actorkit.workflow.names import start_call, workflow_named
-
-P = ParamSpec("P")
 
 _ID_MAX_CHARS: Final = 230
 _DELAY_MAX: Final = timedelta(days=3650)
@@ -118,7 +116,7 @@ class Caller(Protocol):
 entity_type_of(Debouncer).by_stored_name["poke"].signature.unmarked = without_marks
 
 
-class Debounce(Generic[P]):
+class Debounce[**P]:
     """Starts one run of a workflow for each burst of calls with the same key.
 
     ::

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from functools import cached_property
 from itertools import islice, takewhile
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -54,7 +54,6 @@ from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
 
-T = TypeVar("T")
 Answer: TypeAlias = Literal["granted", "queued", "full"]
 
 SIZE_MAX = 200_000
@@ -438,7 +437,7 @@ def _stopping_us(rules: Rules) -> int:
     return min(rules.hold_us or _STOPPING_MAX_US, _STOPPING_MAX_US)
 
 
-def batches(items: Iterable[T], size: int = _LOADED_AT_ONCE) -> Iterator[tuple[T, ...]]:
+def batches[T](items: Iterable[T], size: int = _LOADED_AT_ONCE) -> Iterator[tuple[T, ...]]:
     iterator = iter(items)
     while batch := tuple(islice(iterator, size)):
         yield batch

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from contextvars import Context, copy_context
 from types import TracebackType
-from typing import Any, Final, ParamSpec, cast
+from typing import Any, Final, cast
 
 from actorkit._base.ids import PersistenceId
 from actorkit._base.serialization.encoding import Encoding
@@ -21,8 +21,6 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.workflow.attempt.work import Step, Wait, scopes
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.function.permits import Permits
-
-P = ParamSpec("P")
 
 _HANDLERS: Final = entity_type_of(LimitEntity).by_stored_name
 _ID: Final = Encoding(int, "the id of a ticket")
@@ -258,7 +256,7 @@ class Permit:
         self._execution.look_at_clock()
         return self._call(LimitEntity.leave, self._id, has_permit)
 
-    def _call(self, method: HandlerDeclaration[LimitEntity, P, Any], *args: P.args, **_: P.kwargs) -> Step[Any]:
+    def _call[**P](self, method: HandlerDeclaration[LimitEntity, P, Any], *args: P.args, **_: P.kwargs) -> Step[Any]:
         """Begin a step that calls the limit's entity. All arguments must be given by position."""
         handler = _HANDLERS[method.stored_name]
         call: Call[Any] = Call(self._execution, self._limit, handler, args)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from heapq import heapify, heappop, heappush
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from actorkit.limits.rules import Rule, has_room, token_at_us
 from actorkit.limits.tickets import KeyState, LimitState, Ticket
@@ -42,7 +42,7 @@ class Queue(Protocol[T]):
     keys: dict[str, KeyState]
 
 
-class Order(Generic[T]):
+class Order[T: Waiting]:
     """The order of some or all of a state's waiting tickets."""
 
     def __init__(self, state: Queue[T], rule_of: Callable[[str], Rule], tickets: Iterable[T]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, overload
 
 from actorkit._base import program
 from actorkit._base.ids import PersistenceId
@@ -25,11 +25,6 @@ from actorkit.persistence.state import State
 from actorkit.persistence.stored_timers import BEAT
 from actorkit.persistence.user_code.sources import note_loaded_files
 
-S = TypeVar("S", bound=State)
-E = TypeVar("E", bound=Event)
-A = TypeVar("A", bound="PersistentActor[Any, Any]")
-T = TypeVar("T")
-
 _SENDS_MAX: Final = 4096
 """The most messages that one command may send. The journal has this many message numbers for each command."""
 
@@ -40,7 +35,7 @@ def _is_period(value: object) -> bool:
     return isinstance(value, timedelta) and value >= timedelta(seconds=1)
 
 
-class PersistentActor(Generic[S, E]):
+class PersistentActor[S: State, E: Event]:
     """The base class of entities: virtual actors whose state is rebuilt from their events.
 
     Give the state class and the event classes as type arguments::
@@ -189,9 +184,9 @@ class PersistentActor(Generic[S, E]):
         decision_of(self._entity, "emits events").emit(events)
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A: PersistentActor[Any, Any]](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get[T](self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Return a reference to another entity or to a workflow run, for use with ``send`` and ``remind``.
 
@@ -293,7 +288,7 @@ class PersistentActor(Generic[S, E]):
             return False
         try:
             payload, _ = entity_type.codec.encode(Checkpoint(entity_type.state_encoding.encode(entity.state)))
-        except (DeclarationError, ValueTooLarge):
+        except DeclarationError, ValueTooLarge:
             return False
         decision.count(len(payload))
         decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))

@@ -26,7 +26,7 @@ class Attributes:
         self.marked = {name for name, kind in kinds.items() if hasattr(kind, "__get__")}
         """The names that a handler may change: a ``ClassVar``, or one that a descriptor manages."""
         for base in cls.__mro__:
-            with suppress(NameError):  # Python 3.14 evaluates annotations only now.
+            with suppress(NameError):  # Python evaluates annotations only now.
                 self.marked.update(name for name, hint in get_annotations(base).items() if "ClassVar" in str(hint))
         names = [name for name in kinds if name[:1].islower() and name not in self.marked]
         self._shared = [name for name in names if plain.is_plain(kinds[name])]

@@ -38,7 +38,7 @@ unsent_watcher: Final[ContextVar[Any]] = ContextVar("actorkit_unsent_watcher", d
 _CALLER: Final = 1 if is_compiled() else 2
 """The ``stacklevel`` that names a function's caller. A compiled function has no frame."""
 
-# Not an enum: each call reads this a dozen times, and in Python 3.11 an enum's member costs three function calls.
+# Not an enum: each call reads this a dozen times, and a string is the cheapest to load and compare.
 Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
 """The stage that a call has reached.
 

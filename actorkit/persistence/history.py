@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -34,10 +34,8 @@ from actorkit.persistence.recovering.recovery import Recovery, recover
 
 _PAGE_EVENTS: Final = 200
 
-S = TypeVar("S")
 
-
-class Past(msgspec.Struct, Generic[S], frozen=True):
+class Past[S](msgspec.Struct, frozen=True):
     """A past state of an entity, as ``ActorSystem.state_at`` returns it."""
 
     state: S

@@ -89,7 +89,7 @@ def _has_more(stored: bytes, rewritten: bytes, declared: inspect.Type | None) ->
         # The class itself may drop elements, as a set does that was a list.
         may_have_more = _may_have_unknown_fields(declared, msgspec.msgpack.decode(stored))
         return may_have_more and bool(_paths(stored) - _paths(rewritten))
-    except (msgspec.MsgspecError, TypeError):
+    except msgspec.MsgspecError, TypeError:
         # A dict with records as keys cannot be decoded without its type.
         return len(stored) > len(rewritten)
 

@@ -13,7 +13,7 @@ from copy import copy
 from decimal import getcontext
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_origin, overload
+from typing import Any, Final, Self, Union, get_args, get_origin, overload
 
 import msgspec
 
@@ -34,9 +34,6 @@ applies even without a cluster. It is low because every node holds all values, a
 that are replicated with it.
 """
 
-A = TypeVar("A")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
 _VERSION_MAX: Final = 0xFFFF
 """The highest ``version`` that ``@published`` accepts, because replication encodes it in two bytes."""
@@ -50,7 +47,7 @@ class Shown(msgspec.Struct, frozen=True):
     """The value as MessagePack, for replication."""
 
 
-class Published(Generic[A, R_co]):
+class Published[A, R_co]:
     """The class attribute that ``@published`` creates: the method, with its view version, value type and indexes.
 
     Each class that inherits the method has its own copy, with that class as ``owner``. On an instance, the attribute is
@@ -182,7 +179,7 @@ class Published(Generic[A, R_co]):
         shown = self.shown(actor)
         return None if shown is None else shown.value
 
-    def decode(self: Published[Any, R | None], data: bytes) -> R:
+    def decode[R](self: Published[Any, R | None], data: bytes) -> R:
         """Decode a published value from another node. Raises ``ValueError`` if it is not of the declared type."""
         try:
             value: R = self._encoding.decode(data)
@@ -206,9 +203,11 @@ class Published(Generic[A, R_co]):
 
 
 @overload
-def published(function: Callable[[A], R], /) -> Published[A, R]: ...
+def published[A, R](function: Callable[[A], R], /) -> Published[A, R]: ...
 @overload
-def published(*, version: int = 1, indexes: Sequence[Index] = ()) -> Callable[[Callable[[A], R]], Published[A, R]]: ...
+def published[A, R](
+    *, version: int = 1, indexes: Sequence[Index] = ()
+) -> Callable[[Callable[[A], R]], Published[A, R]]: ...
 def published(
     function: Callable[[Any], Any] | None = None, /, *, version: int = 1, indexes: Sequence[Index] = ()
 ) -> Any:

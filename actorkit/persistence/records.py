@@ -149,7 +149,7 @@ def stamp_of(metadata: bytes) -> int:
     """Return the hybrid logical clock value in a record's metadata, or 0 if it is missing or the data is damaged."""
     try:
         return decode_metadata(metadata).stamp
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return 0
 
 
@@ -158,7 +158,7 @@ def command_ids_of(metadata: bytes, count: int) -> list[str] | None:
     array_header = b"\xdd" + count.to_bytes(4)
     try:
         return list(map(attrgetter("command_id"), _decode_command_ids(array_header + metadata)))
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
 
 

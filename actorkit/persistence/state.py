@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, ClassVar, Protocol, TypeVar, cast, dataclass_transform
+from typing import Any, ClassVar, Protocol, cast, dataclass_transform
 
 import msgspec
 from msgspec import field
@@ -12,9 +12,6 @@ from msgspec import field
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event, added
 from actorkit.persistence.user_code.sources import note_loaded_files
-
-S = TypeVar("S", bound="State")
-E = TypeVar("E", bound=Event)
 
 Apply = Callable[[Any, Any], None]
 
@@ -56,7 +53,7 @@ class State(msgspec.Struct):
         cls.appliers = appliers
 
 
-def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E], None]]:
+def applies[E: Event, S: State](event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E], None]]:
     """Mark the method of a `State` that applies events of one class."""
 
     def mark(function: Callable[[S, E], None]) -> Callable[[S, E], None]:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import msgspec
 
-V = TypeVar("V")
 
-
-class Update(msgspec.Struct, Generic[V], frozen=True):
+class Update[V](msgspec.Struct, frozen=True):
     """One item of `Method.follow`."""
 
     value: V

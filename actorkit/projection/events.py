@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -21,9 +21,6 @@ from actorkit.persistence.state import State
 from actorkit.persistence.state_records import StateType
 from actorkit.sharding.region import declared_types
 from actorkit.transactions.records import is_transaction_id
-
-E = TypeVar("E", bound=Event | State)
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Cause(msgspec.Struct, frozen=True, gc=False):
@@ -106,7 +103,7 @@ class EventHandler(msgspec.Struct, frozen=True):
     many: bool = False
 
 
-def on(
+def on[E: Event | State, F: Callable[..., Any]](
     *events: type[E],
     when: Callable[[E], bool] | None = None,
     child: Callable[[Any], object] | None = None,

@@ -199,7 +199,7 @@ class Projections:
                 for sink in sinks:
                     await register_sink(self._journal, self._progress[sink.name], sink)
                 return
-            except (SQLAlchemyError, OSError):
+            except SQLAlchemyError, OSError:
                 # A lock may time out.
                 if attempt == _STARTS:
                     raise

@@ -7,7 +7,7 @@ import json
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 from pydantic_ai import Agent, RunContext
@@ -32,9 +32,6 @@ from actorkit.workflow.model.outcomes import Inputs, decode_rejection, encode_ch
 from actorkit.workflow.model.texts import error_text
 from actorkit.workflow.run_context import digest_of
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 _log = get_logger("actorkit.workflow")
 
 _WAIT_MAX_S: Final = 60.0
@@ -50,7 +47,7 @@ class _WithChanges(msgspec.Struct, array_like=True):
     rejection: bytes = b""
 
 
-async def run_step(
+async def run_step[T](
     name: str, function: Callable[[], Awaitable[T]], returns: type[T], attempts: int, request: Inputs | None
 ) -> T:
     """Runs a function as a step of the current run. A replay must make the same ``request``."""
@@ -175,7 +172,7 @@ class _Operation:
             watch.take_back(outcomes=outcomes)
 
 
-def _without_exit(tool: Callable[[], T]) -> T:
+def _without_exit[T](tool: Callable[[], T]) -> T:
     """Calls a ``def`` tool. asyncio stops the event loop if a task ends with ``SystemExit``."""
     try:
         return tool()
@@ -189,14 +186,14 @@ class _Threads(InlineExecutor):
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         task = asyncio.create_task(in_thread(partial(_without_exit, partial(fn, *args, **kwargs))))
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended, future))
         return future
 
-    def _ended(self, future: Future[T], task: asyncio.Task[T]) -> None:
+    def _ended[T](self, future: Future[T], task: asyncio.Task[T]) -> None:
         self._tasks.discard(task)
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         if future.set_running_or_notify_cancel():

@@ -7,7 +7,7 @@ import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 from actorkit.errors import InvalidCursor
 from actorkit.readmodel.reading.change_log import Topic
@@ -16,8 +16,6 @@ from actorkit.readmodel.reading.index import ByRange, Entry
 from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.reading.search import SLICE, Filter, Search
 
-V = TypeVar("V")
-
 _CHECKED_AT_ONCE_MAX: Final = 10 * SLICE
 _KEYS_PER_STEP: Final = 16
 """Checking this many keys counts as a step of the ``Pacer``."""
@@ -25,7 +23,7 @@ _TOPIC_TERMS_MAX: Final = 16
 """To wait for more terms costs a reader more than to be woken in vain."""
 
 
-class Change(NamedTuple, Generic[V]):
+class Change[V](NamedTuple):
     """A change of one entry in a view.
 
     Attributes:
@@ -37,7 +35,7 @@ class Change(NamedTuple, Generic[V]):
     entry: Entry[V] | None
 
 
-class Changes(Generic[V]):
+class Changes[V]:
     """An async iterator over the changes of a view, as `Query.changes` returns it. Use it from one task.
 
     Each entity's versions only increase, and its newest version is always delivered. A slow reader skips intermediate

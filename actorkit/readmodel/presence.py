@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from math import inf
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import msgspec
 
@@ -22,7 +22,6 @@ from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 if TYPE_CHECKING:
     from actorkit.readmodel.presence_host import PresenceHost
 
-V = TypeVar("V")
 
 _LAYOUT_BYTES: Final = 4
 _NO_LAYOUT: Final = bytes(_LAYOUT_BYTES)
@@ -33,7 +32,7 @@ class _System(Protocol):
     def presences(self) -> PresenceHost: ...
 
 
-class Hold(Generic[V]):
+class Hold[V]:
     """The async context manager that `Presence.hold` returns. It yields itself."""
 
     def __init__(self, host: PresenceHost, name: str, key: str, value: V, encode: Callable[[V], bytes]) -> None:
@@ -70,7 +69,7 @@ class Hold(Generic[V]):
         self._host.schedule()
 
 
-class Presence(Generic[V]):
+class Presence[V]:
     """A map of short-lived entries, such as who is online or where a van is. Read it with `ActorSystem.view`.
 
     Any node may write any key, and the last writer wins. An entry is never stored. It leaves with its holder, its time

@@ -218,7 +218,7 @@ class AiohttpTransport:
             stranger.upgraded()
             link = self._link(websocket, stranger.socket, trusted=stranger.trust)
             await link.run(acceptor.accept(link))
-        except (ConnectionError, web.HTTPException):
+        except ConnectionError, web.HTTPException:
             raise
         except Exception as error:
             _log.error("remoting.connection_failed", error=repr(error), exc_info=error)

@@ -15,7 +15,7 @@ before any message of a later connection. Remoting has no replies: the layers ab
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,8 +31,6 @@ from actorkit.remoting.security import checked_secret, is_loopback
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Transport
 from actorkit.wire.codec import Codec
-
-M = TypeVar("M", bound=msgspec.Struct)
 
 _log = get_logger("actorkit.remoting")
 
@@ -86,7 +84,7 @@ class Remoting:
         self._peering = Peering(local, transport, self._codec, randomness, settings, self)
         self._subscribers: list[Callable[[PeerEvent], None]] = []
 
-    def register(self, message_type: type[M], receive: Callable[[Peer, M], None]) -> None:
+    def register[M: msgspec.Struct](self, message_type: type[M], receive: Callable[[Peer, M], None]) -> None:
         """Allows a message type to be sent, and sets its receiver.
 
         Args:

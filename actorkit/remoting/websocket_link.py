@@ -56,7 +56,7 @@ class WebSocketLink:
             # No task is needed: aiohttp never suspends for a small frame when the buffer is empty.
             try:
                 self._websocket.send_bytes(frame).send(None)
-            except (StopIteration, ConnectionError, RuntimeError):
+            except StopIteration, ConnectionError, RuntimeError:
                 # Either the frame is sent, or the connection is closing, which ``run`` will report.
                 return True
             raise AssertionError("Sending a frame suspended although the transport's buffer was empty.")
@@ -80,7 +80,7 @@ class WebSocketLink:
                     self._waited_for = False
                     if self._handler is not None:
                         self._handler.writable()
-        except (ConnectionError, RuntimeError):
+        except ConnectionError, RuntimeError:
             # The connection is closing, which ``run`` will report.
             frames.clear()
         finally:
@@ -137,7 +137,7 @@ class WebSocketLink:
                 if self._writer is not None:
                     await self._writer
                 await self._websocket.close()
-        except (TimeoutError, ConnectionError, RuntimeError):
+        except TimeoutError, ConnectionError, RuntimeError:
             # A peer that does not accept the last frames in time loses them.
             pass
         finally:

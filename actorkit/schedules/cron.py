@@ -9,7 +9,7 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cache
 from itertools import takewhile
-from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast, get_args
+from typing import Any, Concatenate, Final, Literal, TypeAlias, cast, get_args
 
 import msgspec
 
@@ -23,7 +23,6 @@ from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, secon
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run_context import digest_of
 
-P = ParamSpec("P")
 Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
 
 _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
@@ -122,7 +121,7 @@ class Cron:
             raise ValueError("`after` has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
         return ticks_after(self.expression, self.zone, after.astimezone(UTC))
 
-    def runs(
+    def runs[**P](
         self, workflow: Workflow[Concatenate[datetime, P], Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> SchedulePlan:
         """Makes a plan that starts a workflow at each tick, for `ActorSystem(schedules=...)` or `Schedule.set`.
@@ -249,7 +248,7 @@ def _zone(name: str) -> tzinfo:
         if name in ("localtime", "posixrules"):
             raise KeyError(name)  # These files differ between machines.
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise ConfigurationError(
             f"The time zone {name!r:.60} is unknown. Use an IANA name such as 'Europe/Berlin'. If the name is right, "
             "install the package tzdata."

@@ -305,6 +305,6 @@ def _fault(expression: str) -> str:
         CronSim(expression, datetime(2000, 1, 1, tzinfo=UTC))
     except CronSimError as error:
         return str(error)
-    except (ValueError, TypeError, AssertionError):
+    except ValueError, TypeError, AssertionError:
         return "Bad field"  # Some mixtures of `#`, `L` and `/`.
     return ""

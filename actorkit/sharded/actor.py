@@ -25,11 +25,9 @@ from actorkit.sharded.publishing import OwnReference
 from actorkit.sharded.reminders import stored_call
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar as TypeVarWithDefault
-
     from actorkit._node.system import ActorSystem
 
-    S = TypeVarWithDefault("S", bound=State, default=Any)
+    S = TypeVar("S", bound=State, default=Any)
 
     class _Typed(Generic[S]):
         """The members of an actor with a state. Other classes may use their names, so the methods are untyped."""
@@ -218,7 +216,7 @@ class _UnlessInherited:
         return self._method.__get__(instance, owner)
 
 
-class _Stored(ShardedActor, Generic[S]):
+class _Stored[S: State](ShardedActor):
     """What ``ShardedActor[S]`` is at run time. So a class without a state gets none of these names."""
 
     __state_class__: ClassVar[Any]

@@ -64,7 +64,7 @@ class Following:
         remoting.register(FeedBroken, lambda peer, message: self._break((peer.address, message.feed)))
         remoting.subscribe(self._peer_changed)
 
-    async def follow(self, query: Call[Any], counts: Counts) -> AsyncGenerator[Update[Any], None]:
+    async def follow(self, query: Call[Any], counts: Counts) -> AsyncGenerator[Update[Any]]:
         """Yield the updates of a query. The call is never sent: it has the arguments and the context for each join."""
         limit = self._settings.followers_max
         if self._followers >= limit:

@@ -17,9 +17,7 @@ import asyncio
 from collections import OrderedDict
 from contextvars import Context
 from math import inf
-from typing import Any, Final, Protocol, TypeVar
-
-K = TypeVar("K")
+from typing import Any, Final, Protocol
 
 _LOAD_MAX: Final = 200
 _CHECK_S: Final = 0.04
@@ -114,5 +112,5 @@ class Stops:
             cell.wake()
 
 
-def _since(times: dict[K, float], oldest_s: float) -> dict[K, float]:
+def _since[K](times: dict[K, float], oldest_s: float) -> dict[K, float]:
     return {key: time_s for key, time_s in times.items() if time_s > oldest_s}

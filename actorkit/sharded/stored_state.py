@@ -371,7 +371,7 @@ class StoredState:
             await self._settle()
             try:
                 await self._write("remove")
-            except (OutcomeUnknown, asyncio.CancelledError):
+            except OutcomeUnknown, asyncio.CancelledError:
                 # The reminders may be gone, so no save may bring the state back without them.
                 self._reset()
                 self._must_remove = True
@@ -404,7 +404,7 @@ class StoredState:
             call.fence = self._shard.number, self._tenure
         try:
             self._ticket = await call
-        except (Unavailable, Overloaded):
+        except Unavailable, Overloaded:
             raise
         except BaseException:
             self._ticket = None

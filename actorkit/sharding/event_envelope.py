@@ -12,7 +12,7 @@ E_co = TypeVar("E_co", covariant=True)
 
 
 @dataclass(frozen=True)
-class EventEnvelope(Generic[E_co]):
+class EventEnvelope(Generic[E_co]):  # noqa: UP046 - a dataclass would be inferred as invariant
     """One stored event of an entity, as `ActorSystem.events` yields it.
 
     Attributes:

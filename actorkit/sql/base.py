@@ -28,7 +28,6 @@ from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 KEEP: Final = timedelta(days=30)
 _BATCH_ROWS: Final = 500
@@ -48,7 +47,7 @@ class SqlTransaction(StepTransaction[T]):
         self._schemas = WeakKeyDictionary[object, set[str]]()
 
     @abstractmethod
-    async def _with_table(self, action: Callable[[Table], R]) -> R:
+    async def _with_table[R](self, action: Callable[[Table], R]) -> R:
         """Call ``action`` in a transaction of its own."""
 
     def _once(self, attempt: Attempt, reply: Encoding) -> Once:

@@ -37,7 +37,7 @@ def annotated_class(function: Callable[..., Any], parameter: str, base: type[Any
         if not issubclass(declared, base):
             return base
         signature_of(declared).bind(bind=None, **SESSION_OPTIONS)
-    except (NameError, AttributeError, TypeError):  # For example, the name is imported only for type checkers.
+    except NameError, AttributeError, TypeError:  # For example, the name is imported only for type checkers.
         return base
     return declared
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 
 from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import HoldRun
@@ -16,8 +16,6 @@ from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.table import Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.threads import in_thread
-
-R = TypeVar("R")
 
 
 class DjangoTransaction(SqlTransaction[Any]):
@@ -46,7 +44,7 @@ class DjangoTransaction(SqlTransaction[Any]):
 
         return partial(run_blocking, once, self._begin, call)
 
-    async def _with_table(self, action: Callable[[Table], R]) -> R:
+    async def _with_table[R](self, action: Callable[[Table], R]) -> R:
         def run() -> R:
             with self._begin() as (_, table):
                 return action(table)

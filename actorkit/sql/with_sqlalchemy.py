@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Mapping
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from actorkit._base.serialization.encoding import Encoding
 from actorkit.errors import DeclarationError, HoldRun, Rejected
@@ -24,15 +24,12 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
     from sqlalchemy.orm import Session, sessionmaker
-    from typing_extensions import TypeVar as TypeVarWithDefault
 
-    S = TypeVarWithDefault("S", bound=Session, default=Session)
-    A = TypeVarWithDefault("A", bound=AsyncSession, default=AsyncSession)
+    S = TypeVar("S", bound=Session, default=Session)
+    A = TypeVar("A", bound=AsyncSession, default=AsyncSession)
 else:
     S = TypeVar("S")
     A = TypeVar("A")
-
-R = TypeVar("R")
 
 
 class Transaction(SqlTransaction[S]):
@@ -84,7 +81,7 @@ class Transaction(SqlTransaction[S]):
 
         return run
 
-    async def _with_table(self, action: Callable[[Table], R]) -> R:
+    async def _with_table[R](self, action: Callable[[Table], R]) -> R:
         engine, _ = await _open(self._engine, is_async=False)
 
         def run() -> R:
@@ -111,8 +108,8 @@ class AsyncTransaction(SqlTransaction[A]):
         from sqlalchemy.ext.asyncio import AsyncSession
 
         once = self._once(attempt, reply)
-        engine: AsyncEngine
-        engine, factory = await _open(self._engine, is_async=True)
+        opened, factory = await _open(self._engine, is_async=True)
+        engine = cast("AsyncEngine", opened)
         make_session = factory or annotated_class(function, parameter, AsyncSession)
 
         async def transact(*args: Any, **kwargs: Any) -> Outcome:
@@ -144,9 +141,9 @@ class AsyncTransaction(SqlTransaction[A]):
 
         return run
 
-    async def _with_table(self, action: Callable[[Table], R]) -> R:
-        engine: AsyncEngine
-        engine, _ = await _open(self._engine, is_async=True)
+    async def _with_table[R](self, action: Callable[[Table], R]) -> R:
+        opened, _ = await _open(self._engine, is_async=True)
+        engine = cast("AsyncEngine", opened)
         async with engine.begin() as connection:
             return await connection.run_sync(lambda blocking: action(_table(blocking)))
 

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, cast, overload
 
 from msgspec.structs import replace
 
@@ -46,11 +46,6 @@ from actorkit.workflow.per_node.answer_watcher import stored_answer
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-A = TypeVar("A", bound=PersistentActor[Any, Any] | ShardedActor)
-R = TypeVar("R")
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-
 _POLL_S = 0.05
 _SURELY_WITHIN_S = 60.0
 _RESTART_WITHIN_S = 300.0
@@ -73,9 +68,9 @@ class SimulatedClient(Follower):
     atomically = ATOMICALLY_METHOD
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A: PersistentActor[Any, Any] | ShardedActor](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get[T](self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Returns a reference to the entity, sharded actor or run of `cls` with this `id`, like `ActorSystem.get`."""
         if self._world is not None and any(node.program for node in self._world.nodes):
@@ -93,7 +88,7 @@ class SimulatedClient(Follower):
         while True:
             try:
                 ending: tuple[bytes, bytes] | None = await self.begin(run_call(self, pid, RunEntity.ending))
-            except (OutcomeUnknown, Overloaded, Unavailable):
+            except OutcomeUnknown, Overloaded, Unavailable:
                 ending = None
             if ending is not None:
                 return ending
@@ -146,9 +141,9 @@ class SimulatedCluster:
     # --------------------------------------------------------------------------------------------------------- calls
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A: PersistentActor[Any, Any] | ShardedActor](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get[T](self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Returns a reference to the entity, sharded actor or run of `cls` with this `id`, for the client `test`."""
         return self._test.get(cls, id)
@@ -156,7 +151,7 @@ class SimulatedCluster:
     atomically = ATOMICALLY_METHOD
 
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
         /,
@@ -166,7 +161,7 @@ class SimulatedCluster:
         deadline_s: float | None = None,
     ) -> T: ...
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
         /,
@@ -176,7 +171,7 @@ class SimulatedCluster:
         deadline_s: float | None = None,
     ) -> T | None: ...
     @overload
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
         /,
@@ -185,7 +180,7 @@ class SimulatedCluster:
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
     ) -> T: ...
-    async def transact(
+    async def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
@@ -212,7 +207,7 @@ class SimulatedCluster:
         """Returns another client with this `name` and its own connections."""
         return SimulatedClient(self.world.client(name), self.recorder, self._now_us, self.world)
 
-    async def surely(self, call: Callable[[], Awaitable[R]], *, within_s: float = _SURELY_WITHIN_S) -> R:
+    async def surely[R](self, call: Callable[[], Awaitable[R]], *, within_s: float = _SURELY_WITHIN_S) -> R:
         """Retries a call until it has a definite outcome.
 
         Args:
@@ -227,7 +222,7 @@ class SimulatedCluster:
         while True:
             try:
                 return await call()
-            except (OutcomeUnknown, Overloaded, Unavailable):
+            except OutcomeUnknown, Overloaded, Unavailable:
                 if self.world.loop.now_s >= ends_s:
                     raise
                 await asyncio.sleep(_POLL_S)
@@ -279,9 +274,9 @@ class SimulatedCluster:
         return [node.name for node in serving if node.program is release.__program__]
 
     @overload
-    async def on(self, where: Release | str, work: Callable[[ActorSystem], Awaitable[R]]) -> R: ...
+    async def on[R](self, where: Release | str, work: Callable[[ActorSystem], Awaitable[R]]) -> R: ...
     @overload
-    async def on(self, where: Release | str, work: Callable[[ActorSystem], R]) -> R: ...
+    async def on[R](self, where: Release | str, work: Callable[[ActorSystem], R]) -> R: ...
     async def on(self, where: Release | str, work: Callable[[ActorSystem], Any]) -> Any:
         """Runs a function in a node's process, like a request handler. Its calls are not recorded for `check`.
 
@@ -502,7 +497,7 @@ class SimulatedClusters:
             Injector(world, plan)
         return cluster
 
-    def run(self, test: Coroutine[Any, Any, R]) -> R:
+    def run[R](self, test: Coroutine[Any, Any, R]) -> R:
         """Runs the coroutine `test` in the simulation, and returns its result. The pytest plugin calls this.
 
         Raises:

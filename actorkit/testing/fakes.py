@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from actorkit.workflow.steps import StepFunction
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def faked(function: StepFunction[P, R], by: Callable[P, Coroutine[Any, Any, R]]) -> AbstractContextManager[None]:
+def faked[**P, R](
+    function: StepFunction[P, R], by: Callable[P, Coroutine[Any, Any, R]]
+) -> AbstractContextManager[None]:
     """Replaces the implementation of a step inside a `with` block.
 
     Serialization, retries and `step_key()` work as for the real step.

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
-from typing import Any, Generic, Never, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Never, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
@@ -36,14 +36,9 @@ from actorkit.testing.requests import call_of
 START_US = 1_767_225_600_000_000
 """The time when every test begins, unless it says otherwise: 2026-01-01, 00:00 UTC."""
 
-A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
-S = TypeVar("S", bound=State)
 S_co = TypeVar("S_co", bound=State, covariant=True)
-E = TypeVar("E", bound=Event)
 E_co = TypeVar("E_co", bound=Event, covariant=True)
-R = TypeVar("R")
-T = TypeVar("T")
 
 
 class Declares(Protocol[A_co, S_co, E_co]):
@@ -78,7 +73,7 @@ class Scenario:
         return changed
 
 
-class Given(Scenario, Generic[A, S, E]):
+class Given[A, S: State, E: Event](Scenario):
     """An entity with a history, as `given` returns it. It is immutable, so several tests can continue from it."""
 
     def __init__(self, setting: Setting) -> None:
@@ -86,7 +81,7 @@ class Given(Scenario, Generic[A, S, E]):
         self.setting = setting
         """Internal."""
 
-    def when(self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Then[A, S, E, R]:
+    def when[R](self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Then[A, S, E, R]:
         """Runs one command or query: `.when(lambda pool: pool.reserve(3))`.
 
         Args:
@@ -99,7 +94,7 @@ class Given(Scenario, Generic[A, S, E]):
         return Then(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
 
 
-class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
+class Then[A, S: State, E: Event, R](Expectations[A, S, E, R], Scenario):
     """The outcome of a call. Its assertions can be chained, and raise `AssertionError` with the actual outcome."""
 
     def __init__(self, setting: Setting, call: Call[Any], settles: Settlement | None = None) -> None:
@@ -110,7 +105,7 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
         self.setting = self._did.after
         self._foreseen = False
 
-    def and_when(self, call: Callable[[A], Coroutine[Any, Any, T]]) -> Then[A, S, E, T]:
+    def and_when[T](self, call: Callable[[A], Coroutine[Any, Any, T]]) -> Then[A, S, E, T]:
         """Runs another `call` on the same entity, after this one's events. Assert on a rejection before you
         continue."""
         __tracebackhide__ = True
@@ -126,9 +121,13 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
 
 
 @overload
-def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]: ...
+def given[A, S: State, E: Event](
+    actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US
+) -> Given[A, S, E]: ...
 @overload
-def given(actor: Declares[A, S, Never], state: S, /, *, id: str = "id", at: int = START_US) -> Given[A, S, Never]: ...
+def given[A, S: State](
+    actor: Declares[A, S, Never], state: S, /, *, id: str = "id", at: int = START_US
+) -> Given[A, S, Never]: ...
 def given(actor: Any, /, *events: Event | State, id: str = "id", at: int = START_US) -> Given[Any, Any, Any]:
     """Starts a test of one entity, without an event loop or a journal.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError, Rejected
@@ -18,14 +18,8 @@ from actorkit.testing.rehearsal import Rehearsed, Reminded, Setting
 from actorkit.testing.rendering import differences, indented, mismatch, numbered, shown
 from actorkit.testing.requests import call_of, expected_call, same_call, told
 
-A = TypeVar("A")
-S = TypeVar("S", bound=State)
-E = TypeVar("E", bound=Event)
-R = TypeVar("R")
-V = TypeVar("V")
 
-
-class Expectations(Generic[A, S, E, R]):
+class Expectations[A, S: State, E: Event, R]:
     """The assertions on the outcome of a call. Each returns the outcome again, or raises `AssertionError`."""
 
     _before: Setting
@@ -163,7 +157,9 @@ class Expectations(Generic[A, S, E, R]):
             )
         return self
 
-    def publishes(self, published: Published[Any, V | None], expected: V | Callable[[V | None], object] | None) -> Self:
+    def publishes[V](
+        self, published: Published[Any, V | None], expected: V | Callable[[V | None], object] | None
+    ) -> Self:
         """Expects a published value after the call: `.publishes(Pool.availability, 7)`.
 
         Args:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
@@ -23,8 +23,6 @@ from actorkit.testing.rendering import differences, indented, numbered, shown
 if TYPE_CHECKING:
     from actorkit._node.system import ActorSystem
 
-
-T = TypeVar("T")
 
 _UNREAD_MAX = 10_000
 
@@ -72,9 +70,9 @@ class Probe(Actor[Any]):
         return None
 
     @overload
-    async def expect(self, wanted: type[T], *, within_s: float = ...) -> T: ...
+    async def expect[T](self, wanted: type[T], *, within_s: float = ...) -> T: ...
     @overload
-    async def expect(self, wanted: T, *, within_s: float = ...) -> T: ...
+    async def expect[T](self, wanted: T, *, within_s: float = ...) -> T: ...
     async def expect(self, wanted: Any, *, within_s: float = 3.0) -> Any:
         """Returns the next message, which must be an instance of `wanted` or equal to it.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from actorkit._base.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
@@ -11,14 +11,11 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
 
-A = TypeVar("A", bound=PersistentActor[Any, Any])
-S = TypeVar("S")
-
 
 @overload
-def to(cls: type[A], id: str) -> A: ...
+def to[A: PersistentActor[Any, Any]](cls: type[A], id: str) -> A: ...
 @overload
-def to(cls: Addressed[S], id: str) -> S: ...
+def to[S](cls: Addressed[S], id: str) -> S: ...
 def to(cls: Any, id: str) -> Any:
     """Returns a reference for building calls in tests: `.sends(to(Wallet, "bob").deposit(5))`.
 

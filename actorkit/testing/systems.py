@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Generator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -29,8 +29,6 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.workflow.attempt.dependencies import Override
-
-R = TypeVar("R")
 
 _DAY_S = 24 * 3600.0
 _TIME_MAX_S = 5 * 366 * _DAY_S
@@ -104,7 +102,7 @@ class ActorSystems:
         self._systems.append(system)
         return system
 
-    def run(self, test: Coroutine[Any, Any, R]) -> R:
+    def run[R](self, test: Coroutine[Any, Any, R]) -> R:
         """Runs the coroutine `test`, stops its systems, and returns its result. The pytest plugin calls this.
 
         Raises:

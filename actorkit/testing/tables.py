@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar, cast
+from typing import cast
 
 from actorkit._node.system import ActorSystem
 from actorkit.journal.protocols import Recorded
@@ -15,13 +15,11 @@ from actorkit.projection.rows.fold import fold
 from actorkit.projection.table import Table
 from actorkit.testing.given import START_US
 
-T = TypeVar("T", bound=Table)
-
 
 class TableRows:
     """The fixture ``table_rows``. An event that would become a dead letter raises its error."""
 
-    def given(self, table: type[T], *events: Event, id: str = "id", at: int = START_US) -> list[T]:
+    def given[T: Table](self, table: type[T], *events: Event, id: str = "id", at: int = START_US) -> list[T]:
         """Returns the rows of one entity after these events, which happened ``at`` microseconds since 1970 UTC."""
         output, records = Rows(table, "postgresql"), list[Recorded]()
         (entity,) = output.sources.types.values()
@@ -31,7 +29,7 @@ class TableRows:
             records.append(Recorded(0, n, f"{entity.name}/{id}", n, *stored, at, 1, metadata, None, None))
         return cast("list[T]", _rows(output, id, records))
 
-    async def of(self, system: ActorSystem, table: type[T], id: str) -> list[T]:
+    async def of[T: Table](self, system: ActorSystem, table: type[T], id: str) -> list[T]:
         """Returns the rows of one entity from the journal of a running system, also on virtual time."""
         output, records = Rows(table, "postgresql"), list[Recorded]()
         (entity,) = output.sources.types

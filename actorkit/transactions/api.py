@@ -31,12 +31,6 @@ SIZE_MAX_BYTES: Final = CONTENT_MAX_BYTES
 TRANSACTION_TYPE: Final = "actorkit.transaction"
 """The entity type in the ``pid`` of a transaction's call. No entity has it."""
 
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-D = TypeVar("D")
-E = TypeVar("E")
-F = TypeVar("F")
 T = TypeVar("T")
 Of: TypeAlias = Coroutine[Any, Any, T]
 
@@ -75,26 +69,26 @@ class Atomically(Protocol):
     """The type of `atomically`. The result has the type of each call's reply for up to six calls."""
 
     @overload
-    def __call__(self, a: Of[A], /, **options: Unpack[Options]) -> Of[tuple[A]]: ...
+    def __call__[A](self, a: Of[A], /, **options: Unpack[Options]) -> Of[tuple[A]]: ...
     @overload
-    def __call__(self, a: Of[A], b: Of[B], /, **options: Unpack[Options]) -> Of[tuple[A, B]]: ...
+    def __call__[A, B](self, a: Of[A], b: Of[B], /, **options: Unpack[Options]) -> Of[tuple[A, B]]: ...
     @overload
-    def __call__(self, a: Of[A], b: Of[B], c: Of[C], /, **options: Unpack[Options]) -> Of[tuple[A, B, C]]: ...
+    def __call__[A, B, C](self, a: Of[A], b: Of[B], c: Of[C], /, **options: Unpack[Options]) -> Of[tuple[A, B, C]]: ...
     @overload
-    def __call__(
+    def __call__[A, B, C, D](
         self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D]]: ...
     @overload
-    def __call__(
+    def __call__[A, B, C, D, E](
         self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], e: Of[E], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D, E]]: ...
     @overload
-    def __call__(
+    def __call__[A, B, C, D, E, F](
         self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], e: Of[E], f: Of[F], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D, E, F]]: ...
     # Unpacked calls match this too. If it took fewer than seven, mypy would find the overloads above ambiguous.
     @overload
-    def __call__(
+    def __call__[T](
         self,
         a: Of[T],
         b: Of[T],

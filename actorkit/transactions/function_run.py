@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar, cast, overload
+from typing import Any, NamedTuple, TypeAlias, cast, overload
 
 import msgspec
 from msgspec.structs import replace
@@ -19,17 +19,10 @@ from actorkit.transactions.api import CALLS_MAX, Item, Of, check_size, item_of
 from actorkit.transactions.checks import READ, REJECTED, UNMATCHED, fingerprint
 from actorkit.transactions.records import TransactionRecord
 
-E = TypeVar("E", bound="PersistentActor[Any, Any]")
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
 Send: TypeAlias = Callable[[Sequence[Item]], Awaitable[TransactionRecord]]
 
 
-class Reply(Generic[T_co]):
+class Reply[T_co]:
     """Stands for the reply of an added call, which is not known before the commit.
 
     If the function of `ActorSystem.transact` returns this object, `transact` returns the reply.
@@ -50,7 +43,7 @@ class Transaction:
         """Internal."""
         self._run = run
 
-    def get(self, cls: type[E], id: str) -> E:
+    def get[E: PersistentActor[Any, Any]](self, cls: type[E], id: str) -> E:
         """Return a reference to an entity. Await its queries, and pass its commands to `add`.
 
         An awaited query runs at once, and is checked again at the commit. Asked again, it gives the same reply.
@@ -71,16 +64,16 @@ class Transaction:
         for call in calls:
             self._run.add(call)
 
-    def reply_of(self, call: Of[T], /) -> Reply[T]:
+    def reply_of[T](self, call: Of[T], /) -> Reply[T]:
         """Return a `Reply` for the function to return. The call is added, unless it has been."""
         return self._run.reply(self._run.index_of(call))
 
     @overload
-    def replies_of(self, a: Of[A], b: Of[B], /) -> Reply[tuple[A, B]]: ...
+    def replies_of[A, B](self, a: Of[A], b: Of[B], /) -> Reply[tuple[A, B]]: ...
     @overload
-    def replies_of(self, a: Of[A], b: Of[B], c: Of[C], /) -> Reply[tuple[A, B, C]]: ...
+    def replies_of[A, B, C](self, a: Of[A], b: Of[B], c: Of[C], /) -> Reply[tuple[A, B, C]]: ...
     @overload
-    def replies_of(self, a: Of[T], b: Of[T], c: Of[T], d: Of[T], /, *more: Of[T]) -> Reply[tuple[T, ...]]: ...
+    def replies_of[T](self, a: Of[T], b: Of[T], c: Of[T], d: Of[T], /, *more: Of[T]) -> Reply[tuple[T, ...]]: ...
     def replies_of(self, *calls: Of[Any]) -> Reply[tuple[Any, ...]]:
         """Like `reply_of`, for the tuple of several calls' replies."""
         return self._run.reply([self._run.index_of(call) for call in calls])

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 from math import inf
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 
 class _Transaction(Protocol):
@@ -19,8 +19,6 @@ class _Transaction(Protocol):
         """Its entities."""
         ...
 
-
-T = TypeVar("T", bound=_Transaction)
 
 AGE_MAX_S: Final = 2.0
 """An older lane is formed anew from its links, so that one transaction does not tie two sales together for good."""
@@ -70,7 +68,7 @@ class Demand:
 
 
 @dataclass(slots=True, eq=False)
-class ConvoyLane(Generic[T]):
+class ConvoyLane[T: _Transaction]:
     formed_s: float
     streams: list[str]
     waiting: list[T]
@@ -96,7 +94,7 @@ class ConvoyLane(Generic[T]):
         self.links = {}
 
 
-class Lanes(Generic[T]):
+class Lanes[T: _Transaction]:
     """The lanes of one node."""
 
     def __init__(self) -> None:

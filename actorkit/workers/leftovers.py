@@ -6,13 +6,9 @@ import os
 import threading
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import ParamSpec, TypeVar
 
 from actorkit.workers.slot_guard import children_of
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class WatchedExecutor(ThreadPoolExecutor):
@@ -22,7 +18,7 @@ class WatchedExecutor(ThreadPoolExecutor):
         super().__init__(threads, thread_name_prefix="actorkit-loop")
         self._callers: dict[object, Attempt | None] = {}
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future = super().submit(fn, *args, **kwargs)
         self._callers[future] = current_attempt.get(None)
         future.add_done_callback(self._callers.pop)

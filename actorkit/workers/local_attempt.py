@@ -111,7 +111,7 @@ class LocalAttempt:
                 result = await invoke(self._services, self.scope, work, trace, lambda: call.key, self._publish)
         except Rejected as rejection:
             return _encoded(step, rejection, self.scope)
-        except (KeyboardInterrupt, GeneratorExit):
+        except KeyboardInterrupt, GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - also sys.exit() or a library's CancelledError is a failure
             return self._failure(error)

@@ -70,7 +70,7 @@ class ProcessSlots:
             await self._until(lambda: bool(self._error) or all(each.steps for each in self._processes.values()))
             if self._error:
                 raise ConfigurationError(f"The worker cannot serve pool {self._pool!r}. {self._error}")
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             await self.close()
             raise
         self._steps = self._processes[0].steps

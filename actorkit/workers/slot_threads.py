@@ -1,8 +1,4 @@
-"""The threads in which a slot process runs ``def`` steps and dependencies.
-
-``ThreadPoolExecutor`` does not suit: on Python 3.11, a ``multiprocessing`` process that one of its threads has forked
-always exits with status 1.
-"""
+"""The threads in which a slot process runs ``def`` steps and dependencies."""
 
 from __future__ import annotations
 
@@ -13,10 +9,8 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, ParamSpec, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _Call: TypeAlias = tuple[Future[Any], Callable[[], object]]
 
 
@@ -29,7 +23,7 @@ class SlotThreads(Executor):
         self._unfinished: set[Future[Any]] = set()
         self._calls: SimpleQueue[_Call | None] = SimpleQueue()
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if len(self._unfinished) >= self._threads and self._threads < self._threads_max:
             threading.Thread(target=self._work, name=f"actorkit-step_{self._threads}").start()
             self._threads += 1
@@ -74,7 +68,7 @@ class MainThread(SlotThreads):
         self._run_loop = run_loop
         self._call: _Call | None = None
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if self._call is not None or threading.current_thread() is not threading.main_thread():
             return super().submit(fn, *args, **kwargs)
         future: Future[T] = Future()

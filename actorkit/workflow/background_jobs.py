@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from inspect import Parameter
-from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
@@ -126,7 +126,7 @@ def with_delay(step: str, options: JobOptions, delay: object) -> JobOptions:
     return options._replace(job_delay_s=max(delay.total_seconds(), 0.0))
 
 
-class JobWithOptions(Generic[P, R]):
+class JobWithOptions[**P, R]:
     """A job with a key, a priority or a delay. Pass it to `get`."""
 
     def __init__(self, workflow: Workflow[P, R], options: JobOptions, given: Sequence[str] = ()) -> None:

@@ -13,10 +13,7 @@ from typing import (
     ClassVar,
     Concatenate,
     Final,
-    Generic,
-    ParamSpec,
     Protocol,
-    TypeVar,
     cast,
     overload,
 )
@@ -44,9 +41,6 @@ from actorkit.workflow.storage.calls import run_entity
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
 
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _RUN_NAMES: Final = ("", "run", "ctx", "wf", "self")
 
@@ -96,7 +90,7 @@ def _is_data(declared: Any) -> bool:
     return not any(isinstance(each, AnyType) for each in members)
 
 
-class Workflow(Generic[P, R]):
+class Workflow[**P, R]:
     """A function marked with `@workflow`. To start or reach a run, use `system.get(transfer, "t-17")`.
 
     Attributes:
@@ -188,9 +182,9 @@ def name_of(workflow: object) -> str:
 
 
 @overload
-def workflow(function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
+def workflow[**P, R](function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
 @overload
-def workflow(
+def workflow[**P, R](
     *, name: str = "", version: int = 1, keep: timedelta | None = None
 ) -> Callable[[Callable[Concatenate[Run, P], Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
 def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep: timedelta | None = None) -> Any:

@@ -50,13 +50,9 @@ from actorkit.workflow.model.attributes import OWNER, AttributeValue, checked_at
 from actorkit.workflow.output import checked_channel, encode_part
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeForm
+    from typing import TypeForm
 
-A = TypeVar("A")
 P = ParamSpec("P")
-Q = TypeVar("Q", bound=Request[Any])
-S = TypeVar("S")
-T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
 _SHORT: Final = Repr()
@@ -139,9 +135,9 @@ class Run:
         return f"{self.random.getrandbits(128):032x}"
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[S], id: str) -> S: ...
+    def get[S](self, cls: Addressed[S], id: str) -> S: ...
     def get(self, cls: Any, id: str) -> Any:
         """Return a reference to an entity or to another run. Each call through it is a step of this run."""
         if not isinstance(cls, type):
@@ -153,7 +149,7 @@ class Run:
     atomically = ATOMICALLY_METHOD
     """Combine calls of entities into a transaction, which is one step. This is `actorkit.atomically`."""
 
-    def do(
+    def do[T](
         self, call: Coroutine[Any, Any, T], *, undo: Coroutine[Any, Any, object] | Undo[T] | None
     ) -> Coroutine[Any, Any, T]:
         """Run a step that is compensated if the run fails: `await run.do(pool.reserve(3), undo=pool.release)`.
@@ -170,7 +166,7 @@ class Run:
         return tracked("Run.do", self._execution.do(call, undo), call, undo)
 
     @tracks_calls
-    async def step(
+    async def step[T](
         self,
         name: str,
         function: Callable[[], Awaitable[T]],
@@ -220,9 +216,9 @@ class Run:
         return cast("T", await begun.future)
 
     @overload
-    async def wait(self, signal: type[T], *, about: object = None) -> T: ...
+    async def wait[T](self, signal: type[T], *, about: object = None) -> T: ...
     @overload
-    async def wait(self, signal: TypeForm[T], *, about: object = None) -> T: ...
+    async def wait[T](self, signal: TypeForm[T], *, about: object = None) -> T: ...
     @overload
     async def wait(self, signal: UnionType, *, about: object = None) -> Any: ...
     @tracks_calls
@@ -247,7 +243,7 @@ class Run:
             return await steps[0].future
         return await self._execution.first_of(steps)
 
-    def receive(self, request: type[Q]) -> Received[Q]:
+    def receive[Q: Request[Any]](self, request: type[Q]) -> Received[Q]:
         """Wait for a request from `RunReference.ask`: `async with run.receive(Rename) as request`.
 
         Requests arrive in order, as signals do. In the block, read `request.value` and call `request.reply(...)`.
@@ -282,7 +278,7 @@ class Run:
         add_part = publisher.get(self._execution.on_publish)
         add_part(encode_part(part), checked_channel(channel))
 
-    def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+    def again[**P](self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restart the run under the same id with an empty history: `run.again(watch, since=run.now)`.
 
         Use it in long-lived runs to keep the history short ("continue as new"), and pass the running workflow.

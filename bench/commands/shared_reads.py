@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from actorkit import ActorSystem, State, StateActor, Transaction, Unavailable, command, query
 from actorkit.testing.simulation import NodeSettings, World
-
-T = TypeVar("T")
 
 PAYERS = 64
 PAYMENTS_EACH = 40
@@ -38,7 +36,7 @@ async def warm_up(system: ActorSystem) -> None:
     await system.transact(pay, "first")
 
 
-def timed(work: Callable[[ActorSystem], Coroutine[Any, Any, T]]) -> tuple[T, float]:
+def timed[T](work: Callable[[ActorSystem], Coroutine[Any, Any, T]]) -> tuple[T, float]:
     """Return the result of ``work`` on one simulated node, and its virtual seconds."""
 
     async def story(world: World) -> tuple[T, float]:

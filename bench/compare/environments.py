@@ -19,7 +19,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "compare"
 PEKKO = Path(__file__).with_name("programs") / "pekko"
-PYTHON = "python 3.13.*"
+PYTHON = "3.15"
 INSTALL_MAX_S = 900
 
 
@@ -52,11 +52,11 @@ def _once(name: str, wanted: str, install: Callable[[Path], None]) -> Path:
     return directory
 
 
-def conda_forge(spec: str) -> Path:
-    """The ``bin`` directory of a conda-forge package, such as ``python 3.13.*``."""
-    return (
-        _once(spec.split()[0], spec, lambda directory: _run([sys.executable, "-m", __name__, spec, directory])) / "bin"
-    )
+def _base_python(version: str) -> Path:
+    """conda-forge's interpreter of this minor version."""
+    spec = f"python {version}.*"
+    home = _once(f"python-{version}", spec, lambda directory: _run([sys.executable, "-m", __name__, spec, directory]))
+    return home / "bin" / "python"
 
 
 def actorkit_requirements() -> list[str]:
@@ -66,15 +66,15 @@ def actorkit_requirements() -> list[str]:
     return [*needed, "--constraint=requirements.lock"]
 
 
-def python_with(name: str, requirements: Sequence[str]) -> Path:
+def python_with(name: str, requirements: Sequence[str], version: str = PYTHON) -> Path:
     """The interpreter of the environment ``name``, which has ``requirements`` installed."""
-    base = conda_forge(PYTHON) / "python"
+    base = _base_python(version)
 
     def install(directory: Path) -> None:
         _run([base, "-m", "venv", directory])
         _run([directory / "bin" / "python", "-m", "pip", "install", "--disable-pip-version-check", *requirements])
 
-    return _once(name, "\n".join([PYTHON, *requirements]), install) / "bin" / "python"
+    return _once(name, "\n".join([version, *requirements]), install) / "bin" / "python"
 
 
 def has_compiler() -> bool:
@@ -86,7 +86,7 @@ def compiled_python() -> list[str | Path]:
 
     ``-I`` ignores ``PYTHONPATH``, whose actorkit would hide the wheel. A ``.pth`` file adds ``bench`` after the wheel.
     """
-    base = conda_forge(PYTHON) / "python"
+    base = _base_python(PYTHON)
 
     def install(directory: Path) -> None:
         python, wheels = directory / "bin" / "python", directory / "wheels"
@@ -104,11 +104,11 @@ def compiled_python() -> list[str | Path]:
 def pekko_class_path() -> list[str]:
     """The compiled program, its configuration and the jars that Maven fetches."""
     if missing := [program for program in ("java", "javac", "mvn") if shutil.which(program) is None]:
-        raise NotInstalled(f"it needs a JDK (17 or newer) and Maven; not on the PATH: {', '.join(missing)}")
+        raise NotInstalled(f"it needs a JDK (25 or newer) and Maven; not on the PATH: {', '.join(missing)}")
 
     def install(directory: Path) -> None:
         shutil.copy(PEKKO / "pom.xml", directory)
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
         _run(["mvn", "-B", "-q", goal, "-Dmdep.outputFile=jars"], cwd=directory)
         _run(["javac", "-cp", (directory / "jars").read_text(), "-d", directory / "classes", *PEKKO.glob("*.java")])
 

@@ -23,10 +23,14 @@ REQUIREMENTS = {
     "dbos": ["dbos==3.9.0", UVLOOP],
 }
 """By environment. ``requirements.lock`` pins what has no version here."""
+RAY_PYTHON = "3.14"
+"""Ray has no build for 3.15 yet. All sides of its report run on this version."""
 JVM_OPTIONS = ("-XX:+UseParallelGC", "-Xms2g")
 
 
 def interpreter(environment: str) -> Path:
+    if environment == "ray":
+        return python_with(environment, REQUIREMENTS[environment], RAY_PYTHON)
     return python_with(environment, REQUIREMENTS[environment])
 
 

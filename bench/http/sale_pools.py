@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bench.http.sale_client import post
 from examples.capacity_service.domain import PoolChange
-
-T = TypeVar("T")
 
 SHARDS = 256
 NIGHTS = 800
@@ -35,7 +33,7 @@ def attributes(pool: str) -> PoolChange:
     return PoolChange(CAPACITY, hotel, starts_at, starts_at + timedelta(days=1), labels={"hotel": hotel})
 
 
-async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]], at_once: int) -> None:
+async def for_each[T](items: Iterable[T], call: Callable[[T], Awaitable[object]], at_once: int) -> None:
     remaining = iter(items)
 
     async def caller() -> None:

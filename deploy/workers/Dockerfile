@@ -1,7 +1,7 @@
 # docker build -t thumbnails -f deploy/workers/Dockerfile .
 #
 # Nodes and workers import the same module. Only workers need Pillow, so the nodes could have a smaller image.
-FROM python:3.12-slim
+FROM python:3.15-slim
 
 WORKDIR /src
 COPY pyproject.toml requirements.lock README.md LICENSE _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py ./

@@ -124,7 +124,12 @@ def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str
     node = definition.node
     if isinstance(node, ast.ClassDef):
         bases = [text for text in map(definition.text, node.bases) if not text.startswith(("_", "NumericSettings"))]
-        return f"class {name}({', '.join(bases)})" if bases else f"class {name}"
+        start = f"class {name}"
+        if node.type_params:
+            start += f"[{', '.join(map(ast.unparse, node.type_params))}]"
+        if bases:
+            return f"{start}({', '.join(bases)})"
+        return start
     if not isinstance(node, Function):
         text = f"{name}: {definition.text(node.annotation)}" if isinstance(node, ast.AnnAssign) else name
         is_attribute = ast.unparse(getattr(node, "target", None) or node.targets[0]).startswith("self.")

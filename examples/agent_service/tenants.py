@@ -13,7 +13,7 @@ class Usage(BaseModel, frozen=True):
     requests: int = 0
     tokens: int = 0
 
-    def plus(self, tokens: int) -> "Usage":
+    def plus(self, tokens: int) -> Usage:
         return Usage(requests=self.requests + 1, tokens=self.tokens + tokens)
 
 

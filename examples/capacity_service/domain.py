@@ -10,7 +10,7 @@ takes its quantity in each of its slots. In a pool without slots, its slots are 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict, replace
@@ -107,8 +107,6 @@ _TICKS_SEARCHED_MAX: Final = 100
 _ORDER_MAX_S: Final = 10
 _WHOLE_POOL: Final = ("",)
 """Stands for the one capacity of a pool without slots."""
-
-Freed = TypeVar("Freed", Released, Expired)
 
 
 # -------------------------------------------------------------------------------------------------------- rejections
@@ -425,7 +423,7 @@ def release(
     return released
 
 
-def _in_slots(state: PoolState, event: Freed, slots: Slots) -> Freed:
+def _in_slots[Freed: (Released, Expired)](state: PoolState, event: Freed, slots: Slots) -> Freed:
     on_sale = sum(slot in state.slot_capacity for slot in slots)
     return replace(event, slots=slots, units=event.quantity * on_sale)
 

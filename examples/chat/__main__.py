@@ -88,9 +88,9 @@ async def connect(request: web.Request) -> web.WebSocketResponse:
             tasks.create_task(send_people(socket, "online", online, join.room))
             tasks.create_task(send_people(socket, "typing", typing, join.room))
             await receive(socket, id, seen)
-    except* (msgspec.DecodeError, IdempotencyKeyReused):
+    except* msgspec.DecodeError, IdempotencyKeyReused:
         await socket.close(code=WSCloseCode.POLICY_VIOLATION, message=b"The name, room or message is not valid.")
-    except* (Overloaded, Unavailable, OutcomeUnknown):
+    except* Overloaded, Unavailable, OutcomeUnknown:
         await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
     except* ConnectionError:
         pass

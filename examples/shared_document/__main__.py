@@ -72,7 +72,7 @@ async def connect(request: web.Request) -> web.WebSocketResponse:
             await receive(socket, id)
     except* Rejected as rejections:
         await socket.close(code=REFUSED, message=str(rejections.exceptions[0]).encode())
-    except* (Overloaded, Unavailable, OutcomeUnknown):
+    except* Overloaded, Unavailable, OutcomeUnknown:
         await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
     except* ConnectionError:
         pass

@@ -23,7 +23,7 @@ def read(file: Path, name: str) -> Image.Image:
             return _as_rgba(ImageOps.exif_transpose(picture))
         except Image.DecompressionBombError:
             problem = f"{name} has more than {PIXELS_MAX:,} pixels."
-        except (OSError, SyntaxError, ValueError):
+        except OSError, SyntaxError, ValueError:
             problem = f"{name} is damaged, or is not a JPEG, PNG, WebP, GIF or BMP picture."
     file.with_suffix(".problem").write_text(problem, encoding="utf-8")
     return Image.new("RGB", THUMBNAIL_SIZE, "gray")

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 from aiohttp import web
@@ -27,7 +27,6 @@ from examples.wallet.domain import Account, Wallet, Way, pay, transfer
 
 __all__ = ["application"]
 
-T = TypeVar("T")
 
 Id = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,64}\Z")]
 Amount = Annotated[str, Meta(pattern=r"^(?=.*[1-9])[0-9]{1,9}(\.[0-9]{1,2})?\Z")]
@@ -178,7 +177,7 @@ async def audit(request: web.Request) -> web.Response:
     return answer(amounts, status=500 if sums.missing else 200)
 
 
-async def body(request: web.Request, kind: type[T]) -> T:
+async def body[T](request: web.Request, kind: type[T]) -> T:
     """Raises ``msgspec.ValidationError``, which says what is wrong with which member."""
     data = await request.read()
     try:

@@ -18,8 +18,6 @@ from actorkit.testing import killed_everywhere, to
 from tests.agents.kit import agent_of, any_run, model
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, read, restarted, take_back
 
-pytestmark = pytest.mark.dependency("pydantic-ai")
-
 __all__ = ["no_effects"]
 
 

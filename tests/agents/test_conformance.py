@@ -79,7 +79,6 @@ class Engine:
         return [each for each in outcomes if not each.is_time and not each.name.startswith("signal ")]
 
 
-@pytest.mark.locked_versions  # The case of MCP needs a later Rich than actorkit does.
 class TestActorkit(DurableEngineSuite):
     @pytest.fixture
     def anyio_backend(self):

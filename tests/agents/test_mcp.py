@@ -16,7 +16,6 @@ __all__ = ["no_effects"]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.locked_versions  # FastMCP needs a later Rich than actorkit does.
 async def test_a_run_replays_in_a_process_that_has_never_seen_the_server(runs, tmp_path, monkeypatch):
     """Tool lists and instructions are cached in the toolset, which must not change the steps of a run."""
     # These imports take seconds, so the fast tier does not pay for them.

@@ -42,8 +42,6 @@ from tests.archive.kit import (
 )
 from tests.journal.postgres.kit import asking
 
-pytestmark = pytest.mark.dependency("zstandard")
-
 
 def quiet(*_):
     pass
@@ -313,15 +311,17 @@ async def test_a_process_without_the_extra_is_told_to_install_it(tmp_path, cold,
     url = f"sqlite:///{tmp_path}/journal.db"
     await fill_last_year(url)
     await archive(url, cold)
-    monkeypatch.setitem(sys.modules, "zstandard", None)
+    monkeypatch.setenv("ACTORKIT_ARCHIVE", "s3://bucket/cold")
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    monkeypatch.delitem(sys.modules, "actorkit.journal.archive.s3", raising=False)
     async with opened(url) as store:
-        with pytest.raises(JournalUnavailable, match="obstore zstandard"):
+        with pytest.raises(JournalUnavailable, match="pip install obstore"):
             await everything(store)
 
 
 @pytest.mark.slow
 def test_a_program_without_an_archive_imports_none_of_its_packages():
-    program = "import sys, actorkit.cli.main; assert not {'obstore', 'zstandard'} & set(sys.modules)"
+    program = "import sys, actorkit.cli.main; assert 'obstore' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 

@@ -9,7 +9,7 @@ from aiohttp.test_utils import RawTestServer
 from actorkit.journal.archive.locations import Bucket
 from actorkit.journal.archive.s3 import S3Storage
 
-pytestmark = [pytest.mark.thorough, pytest.mark.dependency("obstore")]
+pytestmark = pytest.mark.thorough
 
 
 async def test_a_file_is_written_and_read_by_range(monkeypatch):

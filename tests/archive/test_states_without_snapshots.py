@@ -7,7 +7,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from tests.archive.kit import SHARDS, LastYear, archive
 from tests.persistence.catalogue import NOT_PLAIN, drawn_module, portrait
 
-pytestmark = [pytest.mark.dependency("zstandard"), pytest.mark.thorough]
+pytestmark = pytest.mark.thorough
 
 
 async def test_it_is_replayed_from_its_last_deletion(url, cold, small_segments, tmp_path, monkeypatch):

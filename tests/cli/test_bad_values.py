@@ -20,8 +20,6 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
 from examples.capacity_service.process.node import Node
 
-pytestmark = pytest.mark.dependency("click")
-
 SECRET = "hunter2"
 RECORD = json.dumps({"username": "nodes", "password": SECRET, "host": "127.0.0.1", "port": 1})
 POSTGRES = f"postgresql://nodes:{SECRET}@127.0.0.1:1/shop"
@@ -301,7 +299,6 @@ def test_check_shows_a_connection_string_whatever_its_first_parameter_is(run):
 
 
 @pytest.mark.thorough
-@pytest.mark.locked_versions  # Only their environment has DuckDB, for the analytics.
 def test_a_command_without_the_option_needs_no_configuration_file(run):
     result = CliRunner().invoke(main, ["demo", "analytics", "--once"], env={"ACTORKIT_CONFIG": "missing.toml"})
     assert "There is no journal" in result.output

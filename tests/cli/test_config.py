@@ -25,8 +25,6 @@ from actorkit.cli.serving import CommandSystem
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.sharding.settings import ShardingSettings
 
-pytestmark = pytest.mark.dependency("click")
-
 START = 'journal = "sqlite:///shop.db"\nmodules = ["json"]\n'
 SECRET = "hunter2"
 FILE = Path("actorkit.toml")

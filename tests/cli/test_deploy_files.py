@@ -126,7 +126,7 @@ def status_of(url, **headers):
     except HTTPError as error:
         error.close()
         return error.code
-    except (URLError, ConnectionError):
+    except URLError, ConnectionError:
         return None
 
 

@@ -10,8 +10,6 @@ from actorkit.cli.main import main
 from actorkit.cli.options import Duration
 from examples.capacity_service.process.command_line import cli as demo
 
-pytestmark = pytest.mark.dependency("click", "rich")
-
 PLACES = ["--journal", "sqlite:///j.db", "--database", "sqlite:///d.db"]
 
 

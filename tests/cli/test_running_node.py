@@ -30,8 +30,6 @@ from examples.capacity_service.process.command_line import cli
 from tests.cli.kit import command
 from tests.support.postgres import PostgresServer
 
-pytestmark = pytest.mark.dependency("click", "rich", "aiosqlite")
-
 
 async def test_members_and_shards_are_found_through_the_journal(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/boxes.db"

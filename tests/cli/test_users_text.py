@@ -93,7 +93,6 @@ async def test_commands_print_ids_and_reasons_as_text(tmp_path: Path, monkeypatc
     assert "\x9b" not in (await actorkit("history", f"none/{HOSTILE}")).stderr
 
 
-@pytest.mark.locked_versions  # structlog 24 does not quote a value with a space.
 def test_the_console_log_prints_values_and_exceptions_as_text() -> None:
     class Raw:
         def __repr__(self) -> str:

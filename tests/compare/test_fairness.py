@@ -14,5 +14,4 @@ def test_the_peers_get_the_garbage_collector_thresholds_of_actorkit():
     program = "import gc, actorkit; actorkit.tune_gc(); print(*gc.get_threshold())"
     young, middle, old = map(int, subprocess.check_output([sys.executable, "-c", program]).split())
     assert young == GC_THRESHOLDS[0]
-    # The incremental collector of early Python 3.14 has no third threshold, and keeps its second.
-    assert old == 0 or (middle, old) == GC_THRESHOLDS[1:]
+    assert (middle, old) == GC_THRESHOLDS[1:]

@@ -53,7 +53,6 @@ def unpack_release(release, directory):
     """Writes the files of a release into ``directory``, and returns it."""
     commit = COMMITS.get(release, release)
     with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters
         files.extractall(directory)
     # Compiling a release takes seconds. All copies have the commit's timestamps, so they can share their bytecode.
     for package in {file.parent for file in (directory / "actorkit").rglob("*.py")}:

@@ -195,7 +195,7 @@ def _parameters(function):
     """Return the name and kind of each parameter, and whether it is required."""
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError, NameError):
+    except TypeError, ValueError, NameError:
         return None
     return [
         [each.name, each.kind.name.lower(), "required" if each.default is each.empty else "optional"]

@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import sys
 
 import pytest
 
@@ -30,8 +29,6 @@ async def test_open_runs_go_on_as_on_the_release_that_stored_them(tmp_path, rele
         (tmp_path / name).mkdir()
         phases, _, _ = await run(released, tmp_path / name, "begin")
         assert phases["trip"] == "waiting"
-        if release == "0.8.0" and sys.version_info < (3, 12):
-            assert phases["chat"] == "waiting"
         phases, effects, _ = await run(tree, tmp_path / name, "end")
         ends.append((phases, effects))
     assert ends[0] == ends[1]

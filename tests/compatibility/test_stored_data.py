@@ -61,6 +61,12 @@ def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release)
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values(tmp_path):
+    assert "OK: " in run("0.9.0", "read.py", unpack_data("0.9.0", tmp_path), "sqlite", REBUILDS_TABLES="1")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.heavy_cases("0.4.0-partitions", "0.[5678].0-postgresql", "0.[56789].0-partitions")
 @pytest.mark.long_cases("0.3.0-postgresql", "*backup")
 @pytest.mark.parametrize(

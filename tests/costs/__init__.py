@@ -5,5 +5,5 @@
 
 The operations run in a process of their own, on virtual time and a journal in memory, so the machine's load has no
 influence. Calls inside asyncio and the store are not counted, and each callback that is given to the loop counts as one
-call. One budget therefore holds for all Python versions. ``make bench`` measures what the counts leave out.
+call. ``make bench`` measures what the counts leave out.
 """

@@ -20,8 +20,6 @@ from tests.support.watching import no_time_to_watch
 
 _NOT_COUNTED = ("asyncio.", "_weakrefset.", "actorkit.testing.", "actorkit.journal.memory.", "tests.costs.counting.")
 """asyncio and its set of tasks move from Python to C between versions. The rest replaces the loop and the disk."""
-_INLINED = {"<listcomp>", "<dictcomp>", "<setcomp>"}
-"""These are calls only before Python 3.12."""
 _SCHEDULING = {"call_soon", "call_at"}
 """Each callback that is given to the loop counts as a call, so that extra tasks and timers show."""
 _SETTLE_S = 2.0
@@ -59,9 +57,9 @@ def counted_calls() -> Iterator[Counter[str]]:
     calls: Counter[str] = Counter()
 
     def note(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and (name := frame.f_code.co_name) not in _INLINED:
+        if event == "call":
             module = f"{frame.f_globals.get('__name__')}."
-            if name in _SCHEDULING or not module.startswith(_NOT_COUNTED):
+            if frame.f_code.co_name in _SCHEDULING or not module.startswith(_NOT_COUNTED):
                 calls[module + frame.f_code.co_qualname] += 1
 
     # Finalizers would run at points that depend on the Python version.
@@ -82,14 +80,14 @@ def counted_lines() -> Iterator[Counter[str]]:
 
     def enter(frame: FrameType, event: str, _: object) -> Callable[..., Any] | None:
         module = f"{frame.f_globals.get('__name__')}."
-        if module.startswith(_NOT_COUNTED) or frame.f_code.co_name in _INLINED:
+        if module.startswith(_NOT_COUNTED):
             return None
         name = module + frame.f_code.co_qualname
         previous = 0
 
         def note(frame: FrameType, event: str, _: object) -> Callable[..., Any]:
             nonlocal previous
-            # Since Python 3.12, a comprehension repeats its line for each element.
+            # A comprehension repeats its line for each element.
             if event == "line" and frame.f_lineno != previous:
                 previous = frame.f_lineno
                 lines[name] += 1

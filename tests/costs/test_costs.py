@@ -10,7 +10,7 @@ import pytest
 from tests.costs import budgets
 from tests.costs.scenarios import SCENARIOS
 
-pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
+pytestmark = pytest.mark.thorough
 
 
 def test_costs_are_within_their_budgets():

@@ -5,7 +5,7 @@ import pytest
 from tests.costs.counting import measure
 from tests.costs.scenarios import Scenario, plain_command
 
-pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
+pytestmark = pytest.mark.thorough
 
 
 def extra():

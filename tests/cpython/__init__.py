@@ -1,1 +1,1 @@
-"""The details of CPython that actorkit relies on. ``make test-pythons`` runs these tests on each supported version."""
+"""The details of CPython that actorkit relies on. Check them first on a new version of Python."""

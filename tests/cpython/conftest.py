@@ -2,4 +2,4 @@ import pytest
 
 from tests.support.selection import folder_marks
 
-pytest_itemcollected = folder_marks(pytest.mark.each_python, pytest.mark.compiled)
+pytest_itemcollected = folder_marks(pytest.mark.compiled)

@@ -113,8 +113,8 @@ async def test_annotations_may_name_the_locals_of_a_function(actor_system, impor
 
 
 def unquoted_where_python_defers(source):
-    """Python 3.14 and later need no quotes around a name that is not defined."""
-    return source.replace("'Missing'", "Missing") if sys.version_info >= (3, 14) else source
+    """Deferred annotations need no quotes around a name that is not defined."""
+    return source.replace("'Missing'", "Missing")
 
 
 TYPE_CHECKING_ONLY = """

@@ -41,9 +41,7 @@ def eager_loop():
     return loop
 
 
-LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
-if sys.version_info >= (3, 12):
-    LOOPS["eager tasks"] = eager_loop
+LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop, "eager tasks": eager_loop}
 
 
 @pytest.fixture(params=LOOPS)
@@ -186,8 +184,7 @@ def test_concurrent_tasks_ask_for_their_steps_in_turn(body):
 
 def test_a_task_can_be_named_printed_and_listed_and_never_starts_eagerly():
     async def body():
-        options = {"eager_start": True} if sys.version_info >= (3, 14) else {}
-        task = asyncio.create_task(echo("a"), name="first", **options)
+        task = asyncio.create_task(echo("a"), name="first", eager_start=True)
         assert "name='first'" in repr(task)
         assert asyncio.all_tasks() == {task, asyncio.current_task()}
         return await echo("b"), await task
@@ -234,7 +231,7 @@ def test_wait_for_begins_its_step_one_turn_later_before_python_3_12():
     async def body():
         return await asyncio.gather(asyncio.wait_for(echo("a"), 5), echo("b"))
 
-    assert played(body()) == (["echo#1", "echo#2"] if sys.version_info >= (3, 12) else ["echo#2", "echo#1"])
+    assert played(body()) == ["echo#1", "echo#2"]
 
 
 @pytest.mark.thorough

@@ -115,7 +115,7 @@ def add_a_pen(ports: list[int]) -> int | None:
         with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
             try:
                 connection.connect()
-            except (ConnectionRefusedError, ConnectionResetError):
+            except ConnectionRefusedError, ConnectionResetError:
                 continue
             connection.request("POST", "/stock/add/pen/1")
             response = connection.getresponse()

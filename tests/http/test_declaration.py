@@ -141,7 +141,6 @@ def test_operation_ids_are_unique():
     assert [each["post"]["operationId"] for each in paths.values()] == ["cart.put_one", "cart_put.one"]
 
 
-@pytest.mark.locked_versions  # msgspec 0.22 raises KeyError for classes of one module and name.
 def test_classes_with_one_name_keep_their_own_schemas():
     inner = [make_dataclass("Item", [("a", int)]), msgspec.defstruct("Item", [("b", int)]), create_model("Item", c=int)]
     boxes = [make_dataclass("Box", [("item", each)]) for each in inner]

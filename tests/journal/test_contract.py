@@ -29,7 +29,6 @@ class TestMemoryJournal(JournalSpec, RemovalSpec):
         return MemoryJournal
 
 
-@pytest.mark.dependency("sqlite3")
 class TestSqliteJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, tmp_path: Path) -> MakeStore:

@@ -234,7 +234,7 @@ async def lim_abandons(run: Run, how: str) -> None:
                 raise KeyError
             else:
                 await asyncio.wait_for(lim_use("first", 1000, "", 20), 10)
-    except (TimeoutError, Rejected, KeyError):
+    except TimeoutError, Rejected, KeyError:
         await asyncio.sleep(10_000)
 
 

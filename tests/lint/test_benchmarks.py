@@ -26,6 +26,6 @@ def test_the_benchmarks_import_only_names_that_exist():
 def exists(module, name):
     try:
         pkgutil.resolve_name(f"{module}.{name}")
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True

@@ -14,8 +14,6 @@ import pytest
 import actorkit
 from actorkit import tune_gc
 
-pytestmark = pytest.mark.each_python
-
 
 @pytest.fixture(scope="module")
 def python_defaults():

@@ -396,7 +396,6 @@ async def test_a_node_that_stops_after_a_fatal_error_starts_afresh():
         await stops[-1]
 
 
-@pytest.mark.locked_versions  # aiosqlite 0.20 leaves a daemon thread if its connect() is cancelled.
 async def test_a_start_that_is_cancelled_in_any_turn_leaves_nothing_open(tmp_path):
     system = ActorSystem(f"sqlite:///{tmp_path}/meters.db", shards=2, operations="127.0.0.1:0")
     async with system:

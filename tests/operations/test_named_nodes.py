@@ -102,7 +102,6 @@ async def test_the_samples_of_a_node_that_has_joined_again_count_once(tmp_path, 
         assert [point.commands_per_s for point in activity.points()] == [10, 20]
 
 
-@pytest.mark.dependency("jinja2")
 async def test_the_console_of_a_node_that_has_joined_again_knows_that_it_drains_itself(tmp_path, drains):
     async with node(tmp_path, name="a") as a:
         before = await member(a.system, "a")

@@ -22,8 +22,6 @@ from tests.otel.recording import Spans
 from tests.support.waiting import until
 from tests.workflow.kit import settings
 
-pytestmark = pytest.mark.dependency("opentelemetry-api")
-
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
 
 
@@ -161,9 +159,7 @@ async def test_a_late_transaction_of_a_run_starts_one_linked_trace(spans, node):
 
 
 @pytest.mark.thorough
-@pytest.mark.locked_versions
 async def test_a_fastapi_request_is_one_trace_across_nodes_messages_steps_and_projections(spans, tmp_path):
-    # `make test-dependencies` runs the other tests, with an opentelemetry-api that is too old for the instrumentation.
     from fastapi import FastAPI
     from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
 

@@ -1,10 +1,8 @@
 """The places where the bulk of a state can lie, for the tests of slices."""
 
-import sys
 import typing
 from collections import deque
 from collections.abc import Mapping, Sequence, Set
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
@@ -120,11 +118,9 @@ PLACES = {
     "unhashable metadata": (Annotated[list[int], Meta(min_length=20), []], list),
 }
 """A declared type, and the function that puts a list of numbers into a value of that type."""
-with suppress(TypeError):  # Early releases of Python 3.11 and 3.12 hash the members of a union.
-    PLACES["unhashable metadata in a union"] = (Annotated[list[int], Meta(min_length=20), []] | None, list)
-if sys.version_info >= (3, 12):
-    Several = typing.TypeAliasType("Several", frozenset[T] | None, type_params=(T,))
-    PLACES["alias"] = (Several[int], frozenset)
+PLACES["unhashable metadata in a union"] = (Annotated[list[int], Meta(min_length=20), []] | None, list)
+Several = typing.TypeAliasType("Several", frozenset[T] | None, type_params=(T,))
+PLACES["alias"] = (Several[int], frozenset)
 
 
 def holding(declared, value):

@@ -97,7 +97,7 @@ async def test_whatever_fails_nothing_acknowledged_is_lost_and_nothing_acts_twic
     async def refuse(id: str) -> None:
         try:
             await rng.choice([system.get(Account, id).take, system.get(Account, id).put_then_reject])(10**6)
-        except (Broke, Unavailable, Overloaded, OutcomeUnknown):
+        except Broke, Unavailable, Overloaded, OutcomeUnknown:
             return
         raise AssertionError("it was to be refused")
 

@@ -138,7 +138,7 @@ async def test_whatever_fails_every_message_and_reminder_acts_once_and_in_order(
     async def do(call: Any) -> None:
         try:
             await call
-        except (Rejected, Unavailable, Overloaded, OutcomeUnknown):
+        except Rejected, Unavailable, Overloaded, OutcomeUnknown:
             return
 
     for step in range(80):

@@ -174,7 +174,7 @@ class Nodes:
                     self._headers["Authorization"] = f"Bearer {await self._token()}"
                     return await self.get(node, path)
                 return await response.json() if response.status == 200 else None
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
 
     async def _token(self) -> str:

@@ -102,7 +102,7 @@ class Proxies:
                 ways.create_task(self._pass_on(far, near))
                 await self._introduce(near, far)
                 ways.create_task(self._pass_on(near, far))
-        except* (OSError, asyncio.IncompleteReadError):
+        except* OSError, asyncio.IncompleteReadError:
             # Whoever is at the other end is told the same.
             pass
         finally:

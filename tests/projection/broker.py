@@ -71,7 +71,7 @@ class Broker:
                 body = self._answer(request)
                 await asyncio.sleep(self.latency_s)
                 writer.write(struct.pack(">i", len(body) + 4) + request[4:8] + body)
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             pass
         finally:
             self.connections -= 1

@@ -2,8 +2,10 @@
 
 import asyncio
 import os
+import sqlite3
+import subprocess
 import sys
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from typing import Literal
 
 import pytest
@@ -12,7 +14,7 @@ from actorkit import ActorSystem, SystemSettings
 from actorkit.cluster import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, child_key, key, on
-from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
 from tests.support.waiting import PATIENCE_S, until
@@ -112,6 +114,19 @@ async def test_the_table_of_a_release_with_a_literal_column_stays_right(tmp_path
             for id in ("a", f"new-{turn}"):
                 await system.get(Box, id).put(1)
             assert await run(system, url, items, paid) == [(2 + turn, 2 + 2 * turn)]
+
+
+def test_the_upgrade_alone_rebuilds_no_table(tmp_path):
+    program, tables = tmp_path / "program.py", tmp_path / "tables.db"
+    program.write_text(OLD)
+    command = [sys.executable, program, f"sqlite:///{tmp_path}/j.db", f"sqlite:///{tables}", "writing"]
+    for tree in (unpack_release(PREVIOUS_RELEASE, tmp_path / "release"), PROJECT):
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
+        subprocess.run(command, env=environment, input=b"\n", check=True, timeout=PATIENCE_S)
+        with closing(sqlite3.connect(tables)) as db, db:
+            db.execute("UPDATE items_1 SET n = n + 100")
+    with closing(sqlite3.connect(tables)) as db:
+        assert db.execute("SELECT n FROM items").fetchall() == [(202,), (202,)]
 
 
 class Items(Table, version=2, entity=Box):

@@ -4,14 +4,13 @@ import asyncio
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag, IntEnum, IntFlag, StrEnum
-from typing import Annotated, Literal, NewType
+from typing import Annotated, Literal, NewType, TypeAliasType
 from uuid import UUID
 
 import pytest
 import sqlalchemy as sa
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from typing_extensions import TypeAliasType
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections

@@ -23,8 +23,6 @@ from tests.projection.broker import Broker
 from tests.projection.topics import CARD, SHOWN, Payment, Payments, by_name, login, put, reported
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.dependency("aiokafka")
-
 Masked = Annotated[str, pydantic.PlainSerializer(lambda _: "****")]
 
 

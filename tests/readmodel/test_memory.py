@@ -26,8 +26,6 @@ from actorkit.readmodel.replication.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
 
-pytestmark = pytest.mark.each_python
-
 
 class Record(msgspec.Struct, frozen=True, weakref=True):
     score: int

@@ -91,7 +91,7 @@ class Trial:
             node, release = self.random.choice(self.serving())
             try:
                 return release, await self.cluster.on(node, partial(with_reference, work, release, cls, id))
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 if (node, release) in self.serving():
                     raise
 

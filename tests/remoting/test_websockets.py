@@ -19,8 +19,6 @@ from tests.remoting.nodes import SECRET, VERSION, Note
 from tests.remoting.sockets import SocketNode, knocking, started
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.dependency("aiohttp")
-
 QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
 
 

@@ -17,8 +17,6 @@ from actorkit import Cron, Run, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.schedules.cron import newest_ticks
 
-pytestmark = pytest.mark.dependency("cronsim", "tzdata")
-
 QUARTER = timedelta(minutes=15)
 CHANGES = [
     ("Europe/Berlin", "2027-03-28"),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from actorkit import Cron
 from actorkit.errors import ConfigurationError
 
-pytestmark = [pytest.mark.thorough, pytest.mark.dependency("cronsim", "tzdata")]
+pytestmark = pytest.mark.thorough
 
 FRIDAY = datetime(2027, 1, 1, tzinfo=UTC)
 DAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"]

@@ -342,7 +342,7 @@ class Bank:
         for attempt in range(_ATTEMPTS_MAX):
             try:
                 await self._attempt(client, request, deadline_s)
-            except (Rejected, HandlerFailed):
+            except Rejected, HandlerFailed:
                 return
             except CallError as error:
                 if request.key is None and isinstance(error, OutcomeUnknown):

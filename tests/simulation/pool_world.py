@@ -116,7 +116,7 @@ class PoolWorld(World):
                         return await self.spawn(self.operator.process, act(system), name="operator")
                 except Rejected:
                     raise
-                except (CallError, JournalError, TimeoutError):
+                except CallError, JournalError, TimeoutError:
                     pass
             await asyncio.sleep(0.2)
 

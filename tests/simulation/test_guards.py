@@ -26,8 +26,6 @@ import pytest
 from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
 
-pytestmark = pytest.mark.each_python
-
 
 class Later(datetime.datetime):
     """A user's own kind of time."""

@@ -10,8 +10,6 @@ import pytest
 from actorkit.errors import SimulationEscape, SimulationStuck
 from actorkit.testing.simulation.loop import SimulatedLoop
 
-pytestmark = pytest.mark.each_python
-
 
 @pytest.fixture
 def loop() -> Iterator[SimulatedLoop]:

@@ -31,8 +31,6 @@ from actorkit.testing import faked
 from tests.sql.kit import STEPS, Payment, Shop, async_db, db, engine, held, raises, sql_saga, the_shop
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.dependency("sqlalchemy")
-
 
 async def test_concurrent_steps_create_the_table_and_commit(shop):
     async with shop.system() as system:

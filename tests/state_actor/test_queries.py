@@ -20,8 +20,6 @@ import pytest
 
 from actorkit import HandlerFailed, Rejected, State, StateActor, command, field, published, query
 
-pytestmark = pytest.mark.each_python
-
 PAGE = 2
 KEPT: dict[str, Any] = {}
 HOOK: Any = None

@@ -206,7 +206,7 @@ def programs_for(directory: Path, user: str | None) -> Path:
     try:
         command = [installed / "bin" / "postgres", "--version"]
         subprocess.run(command, user=user, cwd="/", check=True, stdout=subprocess.DEVNULL)
-    except (PermissionError, subprocess.CalledProcessError):
+    except PermissionError, subprocess.CalledProcessError:
         # The project lies where only root may look. A copy does not do: the programs know the path of their own files.
         return _installed_in(directory)
     return installed / "bin"

@@ -12,7 +12,7 @@ from unittest import SkipTest
 
 __all__ = ["directory_of", "node_environment", "required"]
 
-_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
+_VERSIONS = {"postgresql": "18.*", "nodejs": "26.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
 _ON_DEMAND = {"etcd", "python", "seaweedfs"}
 """Only `long` tests need these, and install them when they do."""

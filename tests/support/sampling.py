@@ -87,7 +87,7 @@ class Sample:
             raise KeyboardInterrupt
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_call(self) -> Generator[None, None, None]:
+    def pytest_runtest_call(self) -> Generator[None]:
         self._may_interrupt = True
         try:
             yield
@@ -105,10 +105,10 @@ class Sample:
             pytest.skip(_TIME_IS_USED)
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_teardown(self) -> Generator[None, None, None]:
+    def pytest_runtest_teardown(self) -> Generator[None]:
         try:
             yield
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             if not self._has_interrupted:  # Otherwise the fixtures find the test's work half done.
                 raise
 

@@ -402,7 +402,7 @@ async def shop_booking(run: Run, style: str) -> str:
     try:
         await collect(seat, payment)
         await notify()
-    except (Rejected, asyncio.CancelledError):
+    except Rejected, asyncio.CancelledError:
         await repay(seat, payment)
         await free_seat(seat)
         raise

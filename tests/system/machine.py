@@ -98,7 +98,7 @@ def eventually(function: Check) -> Check:
         while True:
             try:
                 return await function(model, real)
-            except (AssertionError, actorkit.Unavailable):  # A view that is loading refuses reads.
+            except AssertionError, actorkit.Unavailable:  # A view that is loading refuses reads.
                 if time.monotonic() > until_s:
                     raise
             await asyncio.sleep(pause_s := min(pause_s * 1.5, 0.2))

@@ -141,7 +141,7 @@ async def test_both_kinds_keep_their_promises_in_a_swarm_of_faults(simulated_clu
                 answered.append(number)
             except OutcomeUnknown:
                 pass
-            except (Overloaded, Unavailable):
+            except Overloaded, Unavailable:
                 not_run.append(number)
             await asyncio.sleep(0.3)
 

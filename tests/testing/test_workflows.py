@@ -14,8 +14,6 @@ from actorkit.testing import ActorSystems, faked, given, killed_everywhere, repl
 from tests.testing import transfers
 from tests.testing.transfers import Approval, Purse, approved, charge, transfer
 
-pytestmark = pytest.mark.each_python
-
 
 async def money(system: ActorSystem, *expected: int) -> None:
     """What ann and bob have, without any hold on it."""

@@ -233,7 +233,7 @@ def test_without_the_guard_of_such_an_entity_a_rejected_member_takes_effect(monk
 def finds_damage(seed):
     try:
         play_convoys(seed)
-    except (AssertionError, CallError):
+    except AssertionError, CallError:
         return True
     return False
 

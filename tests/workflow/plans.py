@@ -184,7 +184,7 @@ class _Player:
                 try:
                     async with asyncio.timeout(ms / 1000):
                         await self.play(part, place)
-                except* (TimeoutError, Rejected):
+                except* TimeoutError, Rejected:
                     pass
 
     def _begun(self, parts: Sequence[Plan], place: str) -> Iterator[Coroutine[Any, Any, None]]:

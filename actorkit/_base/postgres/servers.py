@@ -109,7 +109,7 @@ class Servers:
         tried = self.address
         try:
             return await self._connect()
-        except (ConfigurationError, JournalUnavailable):
+        except ConfigurationError, JournalUnavailable:
             if self.gate is None or (address := await self.gate.locate()) is None or address == tried:
                 raise
         if address != self.address:
@@ -225,7 +225,7 @@ class Servers:
         async def look_at(host: Host) -> None:
             try:
                 session = await self._visit(host)
-            except (JournalUnavailable, ConfigurationError):
+            except JournalUnavailable, ConfigurationError:
                 return
             session.raw.terminate()
             seen, current = self._seen[session], self.succession.current

@@ -199,7 +199,7 @@ class Session:
                     await self.raw.execute("ROLLBACK")
                 raise
             await self.raw.execute("COMMIT")
-        return rows
+        return rows  # type: ignore[no-any-return]  # asyncpg has no types
 
     async def prepared(self, statement: str) -> Any:
         """Return the prepared form of a statement, preparing it on first use. Behind a pooler it has no name, and is

@@ -13,7 +13,7 @@ from copy import deepcopy
 from decimal import Decimal
 from functools import cached_property, lru_cache, partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from actorkit._base.serialization.adapters.json_text import ForJson
     from actorkit._base.serialization.adapters.objects import ForObjects
 
-T = TypeVar("T")
 
 _only_converts: Final = ContextVar("actorkit_only_converts", default=False)
 skips_checks: Final = ContextVar("actorkit_skips_checks", default=False)
@@ -57,7 +56,7 @@ def already_checked(given: bytes = b"") -> Generator[None]:
         skips_checks.reset(skipping)
 
 
-def despite(refusal: InvalidValue, make: Callable[[], T]) -> T:
+def despite[T](refusal: InvalidValue, make: Callable[[], T]) -> T:
     """Make a refused call again, while its validators only convert. Raises ``refusal`` if that fails too."""
     if _only_converts.get():
         raise refusal

@@ -44,7 +44,7 @@ def decoder_for(declared: Any, parts: Sequence[inspect.Type] | None = None) -> C
                 return msgspec.convert(zones.read(msgspec.msgpack.decode(data)), declared, dec_hook=loaded)
             except zones.UnknownZone:
                 raise
-            except (msgspec.ValidationError, TypeError):
+            except msgspec.ValidationError, TypeError:
                 # Either a text field only looks like a datetime, or the decoder reports the error.
                 pass
         return decode(data)
@@ -101,7 +101,7 @@ def _has_named_zone(value: Any) -> bool:
 def _fields_with_datetimes(cls: Any) -> tuple[str, ...]:
     try:
         fields: Sequence[inspect.Field] = getattr(info_of(cls), "fields", ())
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return ()
     # A type variable appears as ``Any``, and a ``deque`` as a custom type.
     kinds: Any = (inspect.DateTimeType, inspect.AnyType, inspect.CustomType)  # mypyc drops a local union of classes.

@@ -183,7 +183,7 @@ def checked(checks: Checks, value: Any, name: str) -> Any:
     """Apply the checks to a Python value. One that is nested too deeply gets the same error as without checks."""
     try:
         return checks.apply(value, name)
-    except (InvalidValue, RecursionError):
+    except InvalidValue, RecursionError:
         if is_deeper_than(value, DEPTH_MAX):
             raise _caused(_too_deep(name), None)
         raise

@@ -310,7 +310,7 @@ class _Walk:
             return data
         try:
             members = _decode_map(data)
-        except (TypeError, msgspec.DecodeError):  # Its keys are records.
+        except TypeError, msgspec.DecodeError:  # Its keys are records.
             return self._pairs(type, bytes(data), path)
         shape = self._shape_of(type, members)
         if shape is None:

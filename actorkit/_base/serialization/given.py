@@ -33,7 +33,7 @@ def digest_as_given(name: str, value: Any) -> bytes:
     """Return the hash of a value that has not been validated yet, or no bytes if it cannot be encoded."""
     try:
         return blake2b(_encode((name, _described(value))), digest_size=_GIVEN_BYTES).digest()
-    except (TypeError, ValueError, OverflowError, RecursionError, AttributeError):
+    except TypeError, ValueError, OverflowError, RecursionError, AttributeError:
         return b""
 
 

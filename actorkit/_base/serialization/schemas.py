@@ -310,7 +310,7 @@ def _default(field: inspect.Field) -> str:
 def _encode_default(value: Any) -> str:
     try:
         return msgspec.msgpack.encode(value, order="deterministic", enc_hook=dumped).hex()
-    except (TypeError, OverflowError):  # For example, a set of enum members cannot be sorted.
+    except TypeError, OverflowError:  # For example, a set of enum members cannot be sorted.
         return "made anew"
 
 

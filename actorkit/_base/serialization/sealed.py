@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from base64 import b64decode
 from hashlib import blake2b
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
-
-T_co = TypeVar("T_co", covariant=True)
 
 _KEY: Final = "__sealed__"
 
 
-class Sealed(msgspec.Struct, Generic[T_co], frozen=True, gc=False):
+class Sealed[T_co](msgspec.Struct, frozen=True, gc=False):
     """A value that a `Vault` has encrypted under the key of one subject.
 
     Use `Sealed[str]` wherever you would declare `str`: in events, state, arguments, workflows and tables. Handlers can

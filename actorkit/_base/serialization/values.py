@@ -475,7 +475,7 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
     """
     try:
         info = info_of(cls)
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return ()
     if not isinstance(info, _RECORDS):
         return ()

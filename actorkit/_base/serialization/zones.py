@@ -122,7 +122,7 @@ def _datetime_of(text: str) -> Any:
         return text
     try:
         zone = ZoneInfo(name)
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         raise UnknownZone(f"This machine does not know the time zone {name!r}. Install or update tzdata") from None
     for fold in (0, 1):
         zoned = stored.replace(tzinfo=zone, fold=fold)

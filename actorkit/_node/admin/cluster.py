@@ -176,7 +176,7 @@ class ClusterActivity:
                 samples = _decode_samples(await ask_node(session, node.member, "GET", path))
             except NotAnswered as error:
                 problem = error.summary
-            except (msgspec.MsgspecError, UnicodeDecodeError):
+            except msgspec.MsgspecError, UnicodeDecodeError:
                 problem = "does not answer"
         node.problem = problem
         node.samples.update((sample.slot, sample) for sample in samples)

@@ -121,5 +121,5 @@ def _named(change: Change, before: Any, state: Any) -> FieldChange | None:
 def _member(container: Any, part: str | int) -> Any:
     try:
         return container[part]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return msgspec.UNSET

@@ -79,7 +79,7 @@ async def _request(session: aiohttp.ClientSession, method: str, url: str) -> tup
 def _detail(body: bytes) -> str:
     try:
         return msgspec.json.decode(body, type=_Problem).detail[:_DETAIL_MAX_CHARS]
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return "The answer is not that of an actorkit node."
 
 

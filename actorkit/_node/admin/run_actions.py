@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from secrets import token_hex
-from typing import Final, Literal, NamedTuple, ParamSpec, TypeAlias, TypeVar
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -34,9 +34,6 @@ from actorkit.workflow.storage.pause_list import paused_workflows
 from actorkit.workflow.storage.status import has_own_pause, shows_pause
 from actorkit.workflow.storage.stored_state import stored_state
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 KEY_MAX_CHARS: Final = 200
 FORKED_AS: Final = "forked as "
 FINISHED: Final = (Phase.DONE, Phase.REFUSED, Phase.STUCK)
@@ -53,7 +50,9 @@ class Target(NamedTuple):
     key: str | None
     is_workflow_paused: bool = False
 
-    async def command(self, method: HandlerDeclaration[RunEntity, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def command[**P, R](
+        self, method: HandlerDeclaration[RunEntity, P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         call = run_call(self.runner.region, self.pid, method, *args, **kwargs)
         call.key, call.trace = self.key, capture.trace()
         return await call

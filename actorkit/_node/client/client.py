@@ -19,7 +19,7 @@ from collections.abc import (
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Self, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Final, Self, Unpack, overload
 
 import structlog
 
@@ -45,17 +45,6 @@ from actorkit.transactions.function_run import Reply, Transaction
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.output import Part
-
-A = TypeVar("A", bound="PersistentActor[Any, Any] | ShardedActor")
-E = TypeVar("E", bound=Event)
-T = TypeVar("T")
-T1 = TypeVar("T1")
-T2 = TypeVar("T2")
-T3 = TypeVar("T3")
-T4 = TypeVar("T4")
-T5 = TypeVar("T5")
-T6 = TypeVar("T6")
-Ts = TypeVarTuple("Ts")
 
 _log = structlog.get_logger("actorkit.client")
 _LOADING_MAX_S: Final = 10.0
@@ -124,9 +113,9 @@ class Client:
         self._insert: Callable[[SqlConnection, dict[str, str]], None] | None = None
 
     @overload
-    def get(self, cls: type[A], id: str) -> A: ...
+    def get[A: PersistentActor[Any, Any] | ShardedActor](self, cls: type[A], id: str) -> A: ...
     @overload
-    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get[T](self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect."""
         if not isinstance(cls, type):
@@ -135,7 +124,7 @@ class Client:
         self._target.classes[declared.name] = cls
         return EntityReference(self._target, PersistenceId.checked(declared.name, id), declared.handlers)
 
-    def __call__(self, call: Coroutine[Any, Any, T], *, timeout_s: float | None = None) -> T:
+    def __call__[T](self, call: Coroutine[Any, Any, T], *, timeout_s: float | None = None) -> T:
         """Makes a call and returns its result, as `await` would.
 
         Args:
@@ -182,25 +171,27 @@ class Client:
         self._insert(within, row)
 
     @overload
-    def atomically(self, a: Of[T1], /, **options: Unpack[Options]) -> tuple[T1]: ...
+    def atomically[T1](self, a: Of[T1], /, **options: Unpack[Options]) -> tuple[T1]: ...
     @overload
-    def atomically(self, a: Of[T1], b: Of[T2], /, **options: Unpack[Options]) -> tuple[T1, T2]: ...
+    def atomically[T1, T2](self, a: Of[T1], b: Of[T2], /, **options: Unpack[Options]) -> tuple[T1, T2]: ...
     @overload
-    def atomically(self, a: Of[T1], b: Of[T2], c: Of[T3], /, **options: Unpack[Options]) -> tuple[T1, T2, T3]: ...
+    def atomically[T1, T2, T3](
+        self, a: Of[T1], b: Of[T2], c: Of[T3], /, **options: Unpack[Options]
+    ) -> tuple[T1, T2, T3]: ...
     @overload
-    def atomically(
+    def atomically[T1, T2, T3, T4](
         self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4]: ...
     @overload
-    def atomically(
+    def atomically[T1, T2, T3, T4, T5](
         self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4, T5]: ...
     @overload
-    def atomically(
+    def atomically[T1, T2, T3, T4, T5, T6](
         self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], f: Of[T6], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4, T5, T6]: ...
     @overload
-    def atomically(
+    def atomically[T](
         self,
         a: Of[T],
         b: Of[T],
@@ -218,7 +209,7 @@ class Client:
         return self(atomically(*calls, **options))
 
     @overload
-    def transact(
+    def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T]]],
         /,
@@ -228,7 +219,7 @@ class Client:
         deadline_s: float | None = None,
     ) -> T: ...
     @overload
-    def transact(
+    def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | None]],
         /,
@@ -238,7 +229,7 @@ class Client:
         deadline_s: float | None = None,
     ) -> T | None: ...
     @overload
-    def transact(
+    def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T]],
         /,
@@ -247,7 +238,7 @@ class Client:
         anchor: PersistentActor[Any, Any] | None = None,
         deadline_s: float | None = None,
     ) -> T: ...
-    def transact(
+    def transact[T, *Ts](
         self,
         function: Callable[[Transaction, *Ts], Awaitable[Reply[T] | T | None]],
         /,
@@ -266,16 +257,17 @@ class Client:
                 self._target.register(pid)
             # The overloads above have checked the function, and no single one fits all of its forms.
             checked: Callable[[Transaction, *Ts], Awaitable[Any]] = function
-            return await system.transact(
+            result: T | None = await system.transact(
                 checked, *args, idempotency_key=idempotency_key, anchor=anchor, deadline_s=deadline_s
             )
+            return result
 
         return self(transact())
 
     @overload
-    def run(self, function: Callable[[ActorSystem], Awaitable[T]], *, timeout_s: float | None = None) -> T: ...
+    def run[T](self, function: Callable[[ActorSystem], Awaitable[T]], *, timeout_s: float | None = None) -> T: ...
     @overload
-    def run(self, function: Callable[[ActorSystem], T], *, timeout_s: float | None = None) -> T: ...
+    def run[T](self, function: Callable[[ActorSystem], T], *, timeout_s: float | None = None) -> T: ...
     def run(self, function: Callable[[ActorSystem], Any], *, timeout_s: float | None = None) -> Any:
         """Runs `function(system)` on the client's event loop, and returns its result, awaited if it is awaitable.
 
@@ -296,7 +288,7 @@ class Client:
 
         return self(run(), timeout_s=timeout_s)
 
-    async def run_async(self, function: Callable[[ActorSystem], Awaitable[T]]) -> T:
+    async def run_async[T](self, function: Callable[[ActorSystem], Awaitable[T]]) -> T:
         """Like `run`, but for a coroutine on another event loop. It needs a thread only to connect."""
 
         async def run() -> T:
@@ -313,7 +305,7 @@ class Client:
                 session.check_open()
             return answer.result()
 
-    def each(self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T, None, None]:
+    def each[T](self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T]:
         """Iterates over a stream, as in `for part in client.each(run.parts())`.
 
         The iteration raises the stream's exception, and the same errors as a call of the client.
@@ -344,7 +336,7 @@ class Client:
                 with suppress(ConnectionError):
                     session.submit(close())
 
-    def call_many(self, calls: Iterable[Of[T]], *, in_flight_max: int = 100) -> Generator[CallOutcome[T], None, None]:
+    def call_many[T](self, calls: Iterable[Of[T]], *, in_flight_max: int = 100) -> Generator[CallOutcome[T]]:
         """Makes any number of calls. It yields and raises the same as `actorkit.call_many`.
 
         Args:
@@ -379,9 +371,9 @@ class Client:
                 for future in reversed(futures):
                     future.cancel()
 
-    def events(
+    def events[E: Event](
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
-    ) -> Generator[EventEnvelope[E], None, None]:
+    ) -> Generator[EventEnvelope[E]]:
         """Like `ActorSystem.events`. After `timeout_s` without an event, the iteration raises `TimeoutError`."""
         return self.each(self._target.stream(lambda system: system.events(cls, id, after=after)), timeout_s=timeout_s)
 
@@ -514,7 +506,7 @@ class _Target(Follower):
     def listen(self, *args: Any, **kwargs: Any) -> AsyncIterator[Part]:
         return self.stream(lambda system: system.runner.ends.listen(*args, **kwargs))
 
-    async def stream(self, open: Callable[[ActorSystem], AsyncIterator[T]]) -> AsyncGenerator[T, None]:
+    async def stream[T](self, open: Callable[[ActorSystem], AsyncIterator[T]]) -> AsyncGenerator[T]:
         items = open(self.system)
         try:
             async for item in items:

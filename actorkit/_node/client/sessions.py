@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakSet
 
 from actorkit._node.system import ActorSystem
@@ -21,8 +21,6 @@ from actorkit._util import decimals
 from actorkit.clock import unfrozen_s
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
-
-T = TypeVar("T")
 
 _STOP_MAX_S: Final = 60.0
 """The longest wait for a system to stop. Each part of stopping has a shorter limit of its own."""
@@ -107,7 +105,7 @@ class Session(threading.Thread):
         if self._stopping.done():
             raise ConnectionError(_CLOSED)
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Starts a task on the loop, with the caller's context variables."""
         try:
             if not self._stopping.done():
@@ -118,7 +116,7 @@ class Session(threading.Thread):
             work.close()
             raise
 
-    def wait(self, work: Coroutine[Any, Any, T], timeout_s: float | None) -> T:
+    def wait[T](self, work: Coroutine[Any, Any, T], timeout_s: float | None) -> T:
         """Runs a task and returns its result. The task is cancelled if the wait ends early."""
         future = None
         try:
@@ -132,7 +130,7 @@ class Session(threading.Thread):
                 with suppress(RuntimeError):
                     self.system.loop.call_soon_threadsafe(_cancel, work)
 
-    def result(self, future: Future[T], timeout_s: float | None) -> T:
+    def result[T](self, future: Future[T], timeout_s: float | None) -> T:
         """Waits for a task of ``submit``, and returns its result."""
         if not self.block_until(future, timeout_s):
             raise TimeoutError("The Client got no answer within timeout_s. A command or run that has begun continues.")
@@ -239,8 +237,7 @@ class Sessions:
 
 
 def _join(session: Session) -> None:
-    # Not join alone: before Python 3.13, a join that Ctrl-C interrupts makes all later ones return at once.
-    if session is not threading.current_thread() and session.ended.wait(_STOP_MAX_S):
+    if session is not threading.current_thread():
         session.join(_STOP_MAX_S)
 
 

@@ -5,18 +5,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from actorkit.journal.partitioned.groups import missing_partitions
-
-T = TypeVar("T")
 
 _REUSE_FACTOR: Final = 200
 """A result is reused for this many times its query's duration, so a query takes at most 0.5 % of the time."""
 _REUSE_MIN_S: Final = 1.0
 
 
-class Cached(Generic[T]):
+class Cached[T]:
     """The result of one query, shared by all viewers. Errors are not cached.
 
     A result that leaves out a partition is reused only by pages that say that this partition is missing.

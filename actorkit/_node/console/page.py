@@ -141,7 +141,7 @@ class Page:
         try:
             time = datetime.fromisoformat(given)
             return time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             detail = f"{name} must be a time such as 2026-01-31T14:03, not {given!r:.60}."
             raise PageError(400, "Invalid parameter", detail) from None
 

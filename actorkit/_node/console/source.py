@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from actorkit._node.admin.cluster import ClusterActivity, OwnNode
 from actorkit._node.admin.entities import count_entities
@@ -35,15 +35,13 @@ if TYPE_CHECKING:
     from actorkit._node.clustering import Clustering
 
 
-T = TypeVar("T")
-
 BLOCKING_MAX: Final = 20
 CHECKED_MAX: Final = 1_000
 """The most schedules, limits and pools that the overview checks. One more is read, to notice a cut."""
 POOL_ROWS: Final = 50
 
 
-async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
+async def first_of[T](items: AsyncIterator[T], most: int) -> list[T]:
     """Takes up to ``most`` items, and closes the iterator."""
     taken: list[T] = []
     try:

@@ -10,14 +10,12 @@ import tempfile
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from actorkit._node.diff.messages import LENGTH_BYTES, Load, Loaded, Request, framed
 from actorkit.errors import ConfigurationError
-
-T = TypeVar("T")
 
 _GIT_MAX_S: Final = 300.0
 _START: Final = """
@@ -41,7 +39,7 @@ class Revision:
         self._process = process
         self._timeout_s = timeout_s
 
-    async def ask(self, request: Request, reply: type[T]) -> T:
+    async def ask[T](self, request: Request, reply: type[T]) -> T:
         """Sends one request and waits for its reply."""
         requests, replies = self._process.stdin, self._process.stdout
         assert requests is not None
@@ -56,7 +54,7 @@ class Revision:
                 f"The code of {self.name} has not answered for {self._timeout_s:g} s. Look for an endless loop, or "
                 "raise --timeout-s."
             ) from None
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             raise ConfigurationError(f"The process of {self.name} has crashed. See its output above.") from None
         error, answer = msgspec.msgpack.decode(data, type=tuple[str, msgspec.Raw])
         if error:
@@ -140,6 +138,6 @@ def _git(*arguments: str, environment: dict[str, str] | None = None) -> str | No
             timeout=_GIT_MAX_S,
             check=True,
         )
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return None
     return os.fsdecode(done.stdout).removesuffix("\n")

@@ -11,7 +11,7 @@ import gc
 from collections.abc import Iterator
 from inspect import getattr_static
 from types import GetSetDescriptorType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from starlette.applications import Starlette
 from starlette.middleware.exceptions import ExceptionMiddleware
@@ -22,8 +22,6 @@ from starlette.routing import Router
 from actorkit.http.asgi import Message, Receive, Send
 from actorkit.http.hosting.asgi_guard import Application, route_of, send_problem
 from actorkit.http.hosting.host import ANSWERED, is_expected, problem_in_route
-
-T = TypeVar("T")
 
 
 def add_error_handlers(app: object) -> None:
@@ -46,7 +44,7 @@ def add_error_handlers_as_middleware(owner: object, inner: object) -> None:
             middleware.add_exception_handler(kind, handler)
 
 
-def _find(wanted: type[T], part: Any, seen: set[int]) -> Iterator[T]:
+def _find[T](wanted: type[T], part: Any, seen: set[int]) -> Iterator[T]:
     """Follow the routes of applications, and every callable that a mount or a wrapper holds."""
     kind = cast("type[object]", type(part))  # ``isinstance`` would evaluate a lazy proxy.
     if id(part) in seen or issubclass(kind, type):

@@ -1,4 +1,4 @@
-"""Move old records of a journal to a directory or an S3 bucket. Needs the ``archive`` extra.
+"""Move old records of a journal to a directory or an S3 bucket. S3 needs the ``archive`` extra.
 
 Start with ``archiver`` for writing, and with ``log`` for reading.
 

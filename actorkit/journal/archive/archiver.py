@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -33,7 +33,6 @@ from actorkit.logs import get_logger
 
 _log = get_logger("actorkit.journal")
 
-_T = TypeVar("_T")
 Progress: TypeAlias = Callable[[str, int, int], None]
 
 AGE_MIN: Final = timedelta(hours=26)
@@ -338,7 +337,7 @@ class _Archiver:
             growth = max(1, min(int(wanted), 2 * growth if purged[1] else growth, _PURGE_GROWTH_MAX))
         self._report("deleted", deleted, deleted)
 
-    async def _write(self, write: Callable[[], Awaitable[_T]], rows: int) -> _T:
+    async def _write[T](self, write: Callable[[], Awaitable[T]], rows: int) -> T:
         """Run one write at a time. If nodes are appending, pause afterwards, so that they are not slowed down."""
         loop = asyncio.get_running_loop()
         async with self._writing:

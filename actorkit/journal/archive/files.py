@@ -10,17 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.index import Segment
 from actorkit.journal.archive.locations import parse_location
-from actorkit.journal.archive.segments import SegmentName, check_installed, decode_segment, has_name
+from actorkit.journal.archive.segments import SegmentName, decode_segment, has_name
 from actorkit.journal.records import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-_T = TypeVar("_T")
 _SIZE_MAX_BYTES: Final = 1 << 31
 
 
@@ -62,7 +61,6 @@ class ArchiveFiles:
 
     def __init__(self, location: str | os.PathLike[str], settings: ArchiveSettings) -> None:
         place = parse_location(location)
-        check_installed()
         self.location = str(place)
         self._timeout_s = settings.timeout_s
         self._storage: _Storage
@@ -166,7 +164,7 @@ class ArchiveFiles:
             "Restore the file from a backup of the archive, or restore a newer backup of the journal."
         )
 
-    async def _limited(self, operation: Awaitable[_T]) -> _T:
+    async def _limited[T](self, operation: Awaitable[T]) -> T:
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await operation

@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator, Sequence
+from compression import zstd
 from hashlib import sha256
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -20,12 +21,12 @@ from zlib import crc32
 
 import msgspec
 
-from actorkit._util.extras import missing_package
-from actorkit.errors import ConfigurationError, JournalCorrupt
+from actorkit.errors import JournalCorrupt
 from actorkit.journal.archive.index import Segment, StreamEntry
 from actorkit.journal.records import Recorded
 
 MAGIC: Final = b"actorkit segment 1\n"
+_WITH_CHECKSUM: Final[dict[int, int]] = {zstd.CompressionParameter.checksum_flag: 1}
 _BLOCK_BYTES: Final = 64 << 10
 """The uncompressed size at which a block ends. Recovering one entity decodes a whole block in each of its segments."""
 _LENGTH_BYTES: Final = 4
@@ -86,14 +87,6 @@ class TypeTotals(msgspec.Struct, array_like=True):
 decode_summary: Final = msgspec.msgpack.Decoder(dict[str, TypeTotals]).decode
 
 
-def check_installed() -> None:
-    """Raise ``ConfigurationError`` if the ``archive`` extra is not installed."""
-    try:
-        import zstandard  # noqa: F401  # pyright: ignore[reportUnusedImport]
-    except ModuleNotFoundError as error:
-        raise ConfigurationError(missing_package("The archive", "zstandard", extra="archive")) from error
-
-
 def fingerprint(key: str) -> bytes:
     """Return the four-byte hash under which the index lists an idempotency key."""
     return crc32(key.encode(errors="surrogatepass")).to_bytes(4)
@@ -112,9 +105,6 @@ def record_bytes(record: Recorded) -> int:
 
 def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, list[StreamEntry], bytes]:
     """Encode consecutive records of one shard. Return the rows for the index, and the file's content."""
-    import zstandard
-
-    compress = zstandard.ZstdCompressor(level=3, write_checksum=True).compress
     streams: dict[str, list[Recorded]] = {}
     for record in records:
         streams.setdefault(record.stream, []).append(record)
@@ -126,7 +116,7 @@ def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, li
         pending_bytes += _count(totals.setdefault(stream.partition("/")[0], TypeTotals()), streams[stream])
         if pending_bytes >= _BLOCK_BYTES or count == len(streams):
             rows = (msgspec.structs.astuple(record) for some in pending for record in some)
-            block = compress(msgspec.msgpack.encode(list(zip(*rows, strict=True))))
+            block = zstd.compress(msgspec.msgpack.encode(list(zip(*rows, strict=True))), options=_WITH_CHECKSUM)
             data += len(block).to_bytes(_LENGTH_BYTES)
             place = len(data), len(block), crc32(block)
             entries += (_entry(some, *place) for some in pending)
@@ -193,7 +183,5 @@ def decode_segment(data: bytes) -> list[Recorded]:
 
 def decode_block(block: bytes) -> tuple[list[Recorded], int]:
     """Return the records of a block, and their encoded size. The caller must have checked the block's checksum."""
-    import zstandard
-
-    encoded = zstandard.ZstdDecompressor().decompress(block)
+    encoded = zstd.decompress(block)
     return list(map(Recorded, *_decode_columns(encoded))), len(encoded)

@@ -116,7 +116,7 @@ def checked_record(record: Recorded, stored: int | None) -> Recorded:
         event = event_checksum(record.stream, record.sequence, record.type, record.version, record.payload)
         command = command_checksum(record.time_us, record.epoch, record.metadata, record.key, record.outcome)
         difference = stored ^ (event + command)
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         # A column of SQLite can hold a value of any type.
         difference = -1
     if difference & _HALF:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import ArchiveIndex, AskedHashes, Block, Segment, StreamEntry, TableSize
@@ -25,10 +25,7 @@ if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore
 
 
-_T = TypeVar("_T")
-
-
-async def _ask(partition: Partition, call: Callable[[ArchiveIndex], Awaitable[_T]]) -> _T:
+async def _ask[T](partition: Partition, call: Callable[[ArchiveIndex], Awaitable[T]]) -> T:
     return await partition.call(lambda _: call(required(find_archive(partition.store)).index))
 
 
@@ -38,7 +35,7 @@ class PartitionedArchiveIndex:
     def __init__(self, router: PartitionedStore) -> None:
         self._partitions = router.partitions
 
-    async def _ask_all(self, call: Callable[[ArchiveIndex], Awaitable[_T]]) -> list[_T]:
+    async def _ask_all[T](self, call: Callable[[ArchiveIndex], Awaitable[T]]) -> list[T]:
         return await together(_ask(partition, call) for partition in self._partitions.all)
 
     async def is_used(self) -> bool:

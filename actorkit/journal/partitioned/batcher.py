@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from actorkit.journal.partitioned.partition import Partition
-
-_T = TypeVar("_T")
 
 _BATCH_MAX: Final = 500
 _PAUSE_S: Final = 0.005
 
 
-class Batcher(Generic[_T]):
+class Batcher[T]:
     """Calls ``run`` with the items that were added since its last call. The caller bounds their number."""
 
-    def __init__(self, partition: Partition, run: Callable[[Partition, list[_T]], Awaitable[None]]) -> None:
+    def __init__(self, partition: Partition, run: Callable[[Partition, list[T]], Awaitable[None]]) -> None:
         self._partition = partition
         self._run = run
-        self._items: list[_T] = []
+        self._items: list[T] = []
         self._task: asyncio.Task[None] | None = None
 
-    def add(self, item: _T) -> None:
+    def add(self, item: T) -> None:
         self._items.append(item)
         if self._task is None or self._task.done():
             self._task = self._partition.begin(self._drain())

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from actorkit._base.ids import shard_of
 from actorkit.journal.partitioned.missing import missing_partitions as missing_partitions
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore as PartitionedStore
     from actorkit.journal.partitioned.writers import Writer as Writer
 
-
-T = TypeVar("T")
 
 _CHECK_EACH_S: Final = 0.02
 """``Outages.check`` starts one probe in this time, on average, however many partitions there are."""
@@ -49,7 +47,7 @@ def partition_count(store: object) -> int:
     return len(_partitions(store)) or 1
 
 
-def by_partition(store: object, items: Iterable[T], shard_of: Callable[[Any], int] = int) -> list[list[T]]:
+def by_partition[T](store: object, items: Iterable[T], shard_of: Callable[[Any], int] = int) -> list[list[T]]:
     """Group shard numbers, or other items by their ``shard_of``. No group is empty."""
     count = partition_count(store)
     if count == 1:
@@ -60,7 +58,7 @@ def by_partition(store: object, items: Iterable[T], shard_of: Callable[[Any], in
     return list(groups.values())
 
 
-async def in_partition(store: Store, number: int, read: Callable[[Store], Awaitable[T]]) -> T:
+async def in_partition[T](store: Store, number: int, read: Callable[[Store], Awaitable[T]]) -> T:
     """Run a listing on one partition alone."""
     if partitions := _partitions(store):
         return await partitions[number].call(lambda _: read(partitions[number].store))
@@ -90,7 +88,7 @@ def own_generation(store: Store, shard: int) -> int:
     return number and partitions[number].store.generation
 
 
-class PerPartition(Generic[T]):
+class PerPartition[T]:
     """One object for each partition, which ``make`` creates from the partition's number."""
 
     def __init__(self, store: object, make: Callable[[int], T]) -> None:

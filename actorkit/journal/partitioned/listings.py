@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from heapq import nlargest, nsmallest
 from itertools import chain
-from typing import TypeVar
 
 from actorkit.journal.partitioned.partition import required
 from actorkit.journal.partitioned.partitions import Partitions
@@ -24,8 +23,6 @@ from actorkit.journal.records import (
     RunSearch,
     StreamRow,
 )
-
-_T = TypeVar("_T")
 
 
 class PartitionedRuns:
@@ -91,7 +88,7 @@ class PartitionedBrowser:
         self._partitions = partitions
         self._store = store
 
-    def _everywhere(self, read: Callable[[Browser], Awaitable[_T]]) -> Awaitable[list[_T]]:
+    def _everywhere[T](self, read: Callable[[Browser], Awaitable[T]]) -> Awaitable[list[T]]:
         return self._partitions.listing(lambda partition, _: read(browser_of(partition.store)))
 
     async def count_streams(self) -> dict[str, int]:
@@ -136,8 +133,8 @@ class PartitionedBrowser:
         return nlargest(limit, chain(*pages), key=lambda run: (run.begun_us, run.stream))
 
 
-def _added(counts: Iterable[dict[_T, int]]) -> dict[_T, int]:
-    total: Counter[_T] = Counter()
+def _added[T](counts: Iterable[dict[T, int]]) -> dict[T, int]:
+    total: Counter[T] = Counter()
     for each in counts:
         total.update(each)
     return dict(total)

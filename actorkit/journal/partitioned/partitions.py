@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar, cast
+from typing import cast
 
 from actorkit._base.ids import shard_of
 from actorkit.errors import JournalUnavailable
@@ -12,11 +12,8 @@ from actorkit.journal.partitioned.missing import MISSING
 from actorkit.journal.partitioned.partition import Partition, Work
 from actorkit.journal.parts import StoreParts
 
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 
-
-async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:
+async def together[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Await the calls concurrently. If any fails, raise the first error once all have ended."""
     calls = list(calls)
     if len(calls) == 1:
@@ -25,7 +22,7 @@ async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:
     for result in results:
         if isinstance(result, BaseException):
             raise result
-    return cast("list[_T]", results)
+    return cast("list[T]", results)
 
 
 class Partitions:
@@ -51,49 +48,49 @@ class Partitions:
             # No such stream can be stored, so any partition gives the right answer.
             return self.home
 
-    def split(self, items: Iterable[_T], partition_of: Callable[[_T], Partition]) -> dict[Partition, list[_T]]:
-        groups: dict[Partition, list[_T]] = {}
+    def split[T](self, items: Iterable[T], partition_of: Callable[[T], Partition]) -> dict[Partition, list[T]]:
+        groups: dict[Partition, list[T]] = {}
         for item in items:
             groups.setdefault(partition_of(item), []).append(item)
         return groups
 
-    async def spread(
+    async def spread[T, R](
         self,
-        items: Iterable[_T],
-        partition_of: Callable[[_T], Partition],
-        work: Callable[[StoreParts, list[_T]], Awaitable[list[_R]]],
-    ) -> list[_R]:
+        items: Iterable[T],
+        partition_of: Callable[[T], Partition],
+        work: Callable[[StoreParts, list[T]], Awaitable[list[R]]],
+    ) -> list[R]:
         """Give each partition its share of the items, and concatenate the results."""
 
-        def call(partition: Partition, some: list[_T]) -> Awaitable[list[_R]]:
+        def call(partition: Partition, some: list[T]) -> Awaitable[list[R]]:
             return partition.call(lambda parts: work(parts, some))
 
         pages = await together(call(*each) for each in self.split(items, partition_of).items())
         return [result for page in pages for result in page]
 
-    async def scatter(
+    async def scatter[T, R](
         self,
-        items: Sequence[_T],
-        partition_of: Callable[[_T], Partition],
-        work: Callable[[Partition, list[_T]], Awaitable[Sequence[_R]]],
-    ) -> list[_R]:
+        items: Sequence[T],
+        partition_of: Callable[[T], Partition],
+        work: Callable[[Partition, list[T]], Awaitable[Sequence[R]]],
+    ) -> list[R]:
         """Give each partition its share of the items. Return one result for each item, in the items' order."""
         groups = self.split(range(len(items)), lambda n: partition_of(items[n]))
         pages = await together(work(partition, [items[n] for n in some]) for partition, some in groups.items())
-        results: dict[int, _R] = {}
+        results: dict[int, R] = {}
         for some, page in zip(groups.values(), pages, strict=True):
             results.update(zip(some, page, strict=True))
         return [results[n] for n in range(len(items))]
 
-    async def everywhere(self, read: Work[_T]) -> list[_T]:
+    async def everywhere[T](self, read: Work[T]) -> list[T]:
         """Read from all partitions. Within ``partial_reads``, leave out those that are unavailable."""
         return await self.listing(lambda _, parts: read(parts))
 
-    async def listing(self, read: Callable[[Partition, StoreParts], Awaitable[_T]]) -> list[_T]:
+    async def listing[T](self, read: Callable[[Partition, StoreParts], Awaitable[T]]) -> list[T]:
         """Do as ``everywhere`` does, for a read that depends on the partition."""
         missing = MISSING.get()
 
-        async def ask(partition: Partition) -> list[_T]:
+        async def ask(partition: Partition) -> list[T]:
             if missing is not None and partition.number in missing:
                 return []
             try:

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import chain, groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.partitioned.partition import Partition, Work, required
@@ -17,8 +17,6 @@ from actorkit.journal.records import Row
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore
 
-
-_R = TypeVar("_R", bound=Row)
 
 _AT_HOME: Final = frozenset({"meta", "compared", "copied", "release", "removed_id"})
 _BY_STREAM: Final = frozenset({"run", "run_attribute", "origin", "reminder"})
@@ -103,7 +101,7 @@ class PartitionedRows:
         return [(partitions.all[number], own) for number, own in groups.items()]
 
 
-async def next_gaps(partitions: Partitions, after: int, read: Work[Sequence[_R]]) -> list[_R]:
+async def next_gaps[R: Row](partitions: Partitions, after: int, read: Work[Sequence[R]]) -> list[R]:
     """Merge the gaps after a position that ``read`` finds. Ask one partition if the position's shard fills its page."""
     shard = after >> POSITION_BITS
     own = await partitions.of_shard(shard).call(read)

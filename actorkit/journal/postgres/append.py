@@ -203,7 +203,7 @@ class PostgresAppender:
         for strict in (False, True):
             try:
                 return await self._append(batch, strict=strict)
-            except (UnicodeEncodeError, Unstorable, Contradiction):
+            except UnicodeEncodeError, Unstorable, Contradiction:
                 # The strict checks find the append at fault. They are slow, so they run only after a failure.
                 pass
         results: list[AppendResult] = []

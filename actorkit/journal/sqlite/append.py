@@ -89,7 +89,7 @@ class SqliteAppender:
         for attempt in (self._append, self._append_checked):
             try:
                 return attempt(db, batch)
-            except (UnicodeEncodeError, OverflowError, sqlite3.IntegrityError):
+            except UnicodeEncodeError, OverflowError, sqlite3.IntegrityError:
                 # One append cannot be stored. Finding it needs a check of every append, so that happens only after this
                 # failure. The transaction begins again, because a savepoint would make every batch copy each page that
                 # it changes.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import closing
 from heapq import nlargest
 from itertools import starmap
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.records import Backlog, PendingRow, Recorded, RunEntry, RunSearch, StreamRow
@@ -18,8 +18,6 @@ from actorkit.journal.sqlite.links import READ_LINKED
 from actorkit.journal.sqlite.log import IS_DELETED
 from actorkit.journal.sqlite.record_rows import recorded
 from actorkit.journal.sqlite.setup import connect_read_only
-
-T = TypeVar("T")
 
 _NEXT_STREAM: Final = "SELECT name FROM stream WHERE name >= ? ORDER BY name LIMIT 1"
 _COUNT_STREAMS: Final = f"""
@@ -127,7 +125,7 @@ class SqliteBrowser:
     async def _rows(self, statement: str, parameters: tuple[object, ...]) -> list[Any]:
         return await self._read(lambda db: db.execute(statement, parameters).fetchall())
 
-    async def _read(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    async def _read[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         def in_one_transaction() -> T:
             with closing(connect_read_only(self._database.file)) as db:
                 db.execute("BEGIN")

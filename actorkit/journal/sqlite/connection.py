@@ -9,7 +9,6 @@ import os
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
@@ -18,7 +17,6 @@ from actorkit.journal.sqlite.errors import is_fatal, write_error
 from actorkit.journal.sqlite.setup import Opened, connect, prepare, touch
 from actorkit.logs import get_logger
 
-T = TypeVar("T")
 _log = get_logger("actorkit.journal")
 
 
@@ -99,7 +97,7 @@ class WriterConnection:
         except sqlite3.Error as error:
             raise self._failure(write_error(error, self._file, written=False)) from error
 
-    def transaction(self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> T:
+    def transaction[T](self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> T:
         """Run ``work`` in one transaction, and return its result once the commit is durable.
 
         ``pages`` estimates the pages that ``work`` has written. Raises ``JournalUnavailable`` if nothing was stored,

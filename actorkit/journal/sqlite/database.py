@@ -12,7 +12,7 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import aiosqlite
@@ -24,8 +24,6 @@ from actorkit.journal.sqlite.connection import inode_of
 from actorkit.journal.sqlite.errors import read_error
 from actorkit.journal.sqlite.setup import Opened, connect_read_only, touch
 from actorkit.journal.sqlite.writer import SqliteWriter
-
-T = TypeVar("T")
 
 
 class SqliteDatabase:
@@ -82,7 +80,9 @@ class SqliteDatabase:
                     stack.push_async_callback(connection.close)
             yield
 
-    def write(self, work: Callable[[sqlite3.Connection], T], *, pages: Callable[[], int] = lambda: 8) -> Awaitable[T]:
+    def write[T](
+        self, work: Callable[[sqlite3.Connection], T], *, pages: Callable[[], int] = lambda: 8
+    ) -> Awaitable[T]:
         """Run ``work`` in one transaction on the writer thread, as ``SqliteWriter.run`` describes."""
         return self.require_writer().run(work, pages)
 

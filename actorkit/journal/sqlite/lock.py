@@ -147,7 +147,7 @@ class FileLock:
             self._turnstile.close()
 
     @contextmanager
-    def held(self) -> Generator[None, None, None]:
+    def held(self) -> Generator[None]:
         """Hold the lock during a ``with`` block. The wait has no limit; callers enforce their own timeout."""
         if fcntl is None or self._files is None:
             yield

@@ -152,7 +152,7 @@ def _outcome_5(stored: bytes) -> bytes:
     """Turn ``(digest, reply, code, reason, details)`` into ``(digest, reply, code, args, attributes)``."""
     try:
         digest, reply, code, reason, details = _decode_outcome_1(stored)
-    except (msgspec.MsgspecError, TypeError, ValueError):
+    except msgspec.MsgspecError, TypeError, ValueError:
         # One damaged outcome must not lock everything else out. `actorkit journal verify` reports it.
         return stored
     if not code:

@@ -174,7 +174,7 @@ def main() -> None:
         sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     configure()
-    # Python 3.11 searches for an adapter for each value of these types, and a failed search is the slower one.
+    # sqlite3 searches for an adapter for each value of these types, and a failed search is the slower one.
     sqlite3.register_adapter(bytes, bytes.__bytes__)
     sqlite3.register_adapter(type(None), lambda _: None)
 

@@ -13,7 +13,7 @@ import sqlite3
 import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,7 +26,6 @@ from actorkit.journal.sqlite.lock import FileLock
 from actorkit.journal.sqlite.setup import Opened
 from actorkit.logs import get_logger
 
-T = TypeVar("T")
 _log = get_logger("actorkit.journal")
 
 
@@ -85,7 +84,7 @@ class SqliteWriter:
         self._thread.start()
         return await self._submit(lambda: self.connection.open(shards))
 
-    def run(self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> Awaitable[T]:
+    def run[T](self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> Awaitable[T]:
         """Run ``work`` in one transaction on the thread. The awaitable gives its result once the commit is durable.
 
         ``pages`` estimates the pages that ``work`` writes. Raises ``JournalUnavailable`` if nothing was stored,
@@ -108,7 +107,7 @@ class SqliteWriter:
             if self._thread.is_alive():
                 self._jobs.put(None)
 
-    def _submit(self, work: Callable[[], T]) -> Awaitable[T]:
+    def _submit[T](self, work: Callable[[], T]) -> Awaitable[T]:
         if self.connection.failed is not None:
             raise self.connection.failed.with_traceback(None)
         loop = asyncio.get_running_loop()

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.reading.run_search import attribute_index
 from actorkit.journal.records import Row
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
-
-_T = TypeVar("_T")
 
 _PAGE: Final = 2_000
 _ATTEMPTS: Final = 4
@@ -93,7 +91,7 @@ async def survey(
     return found
 
 
-async def retried(read: Callable[[], Awaitable[_T]]) -> _T:
+async def retried[T](read: Callable[[], Awaitable[T]]) -> T:
     """Return the result of ``read``, and repeat it a few times while the journal is unavailable."""
     for attempt in range(1, _ATTEMPTS):
         try:

@@ -70,7 +70,7 @@ async def make_final(entity: Entity, old: OutputGate) -> None:
         if answer.blocked_by is not None and answer.blocked_by.feature is not None:
             try:
                 why_not = await entity.services.features.turn_on(answer.blocked_by.feature)
-            except (JournalUnavailable, AppendUncertain):
+            except JournalUnavailable, AppendUncertain:
                 # The call is handled again after a pause, and asks for the feature again.
                 continue
             if answer.blocked_by.fails_without_feature:

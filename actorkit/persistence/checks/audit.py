@@ -87,7 +87,7 @@ class Audit:
         for column in self._columns:
             try:
                 values = [*column.read([*compress(found[column.outer], column.is_holder)])]
-            except (TypeError, AttributeError):
+            except TypeError, AttributeError:
                 # The replay has another kind of value here.
                 return column.path
             atoms = _atoms(values)

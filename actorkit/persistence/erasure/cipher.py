@@ -81,7 +81,7 @@ def decrypt(key: bytes, ciphertext: bytes) -> bytes | None:
 
     try:
         padded = AESSIV(key).decrypt(ciphertext[_HEADER_BYTES:], [ciphertext[:_HEADER_BYTES]])
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None
     return padded.rstrip(b"\0").removesuffix(_END)
 

@@ -11,7 +11,7 @@ import secrets
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 from actorkit._base.postgres.dsn import PasswordSource
 from actorkit._base.serialization.sealed import Sealed
@@ -20,8 +20,6 @@ from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.errors import ConfigurationError, SealedValueInvalid, SubjectErased, VaultError
 from actorkit.persistence.erasure import cipher
 from actorkit.persistence.erasure.database import Database, SqliteDatabase, database_at
-
-T = TypeVar("T")
 
 _FORMAT: Final = 1
 _TEXT_MAX_CHARS: Final = 1_000
@@ -156,7 +154,7 @@ class Vault:
     async def __aexit__(self, *error: object) -> None:
         await despite_cancellation(self.stop)
 
-    async def seal(self, subject: str, value: T, type: type[T] | None = None) -> Sealed[T]:
+    async def seal[T](self, subject: str, value: T, type: type[T] | None = None) -> Sealed[T]:
         """Encrypts a value under the subject's key, which is created on first use.
 
         Args:
@@ -183,7 +181,7 @@ class Vault:
             )
         return Sealed(cipher.encrypt(key, cipher.Header(self._id, digest), plaintext))
 
-    async def open(self, sealed: Sealed[T], type: type[T] | None = None) -> T | None:
+    async def open[T](self, sealed: Sealed[T], type: type[T] | None = None) -> T | None:
         """Decrypts a value. Returns `None` if its subject has been erased, and only then.
 
         Args:

@@ -19,9 +19,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Mapping
 from heapq import heappop, heappush
 from math import floor, inf, log
-from typing import Final, Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Final, NamedTuple
 
 HOPELESS_SHARE: Final = 0.9
 """An item that has waited for this share of its time is refused even if it could start."""
@@ -43,7 +41,7 @@ _REFUSALS_MAX: Final = 256
 """The most refusals in one slot, beyond one for each item that has arrived in the last. Each takes some time too."""
 
 
-class _Waiting(NamedTuple, Generic[T]):
+class _Waiting[T](NamedTuple):
     place_s: float
     number: int
     item: T
@@ -59,7 +57,7 @@ class _Waiting(NamedTuple, Generic[T]):
     """This differs from ``lane`` if the item is a *guest* there, to stay behind another of its channel."""
 
 
-class _Lane(Generic[T]):
+class _Lane[T]:
     def __init__(self, gate: Hashable) -> None:
         self.gate = gate
         self.heap: list[_Waiting[T]] = []
@@ -88,7 +86,7 @@ class _Lane(Generic[T]):
         return now_s - oldest.begun_s > share * oldest.within_s
 
 
-class Backlog(Generic[T]):
+class Backlog[T]:
     """An item counts as many times as its *weight*, in the length and against the quota. Later slots pay an excess.
 
     A *gate* is a further limit for some items, such as the room in the next commit of their database.

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from contextvars import Context, ContextVar, copy_context
 from math import inf
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -26,8 +26,6 @@ from actorkit.persistence.overload.backlog import HOPELESS_SHARE, Backlog
 from actorkit.persistence.overload.commits import CommitLimit, Commits
 from actorkit.persistence.overload.pace import SLOT_MIN_S, Pace
 from actorkit.persistence.overload.work import NewCall
-
-C = TypeVar("C", bound=NewCall)
 
 _log = structlog.get_logger("actorkit.sharding")
 
@@ -63,7 +61,7 @@ _request_wait: Final = ContextVar("actorkit.request_wait", default=_NO_WAIT)
 """How long the present request has waited in ``admit``. Its calls count as that much older."""
 
 
-class LoadShedder(Generic[C]):
+class LoadShedder[C: NewCall]:
     """Paces the new calls and requests of one node."""
 
     def __init__(

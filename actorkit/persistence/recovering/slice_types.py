@@ -37,10 +37,8 @@ _CLASSES: Final[dict[Any, Any]] = {
 }
 """The class that msgspec creates for each kind of collection, also for an abstract one such as ``Sequence``."""
 
-T = TypeVar("T")
 
-
-def cached_by_type(function: Callable[..., T]) -> Callable[..., T]:
+def cached_by_type[T](function: Callable[..., T]) -> Callable[..., T]:
     """Like ``functools.cache``, but also for an ``Annotated`` type whose metadata is not hashable."""
     cached = cache(function)
 

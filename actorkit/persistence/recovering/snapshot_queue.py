@@ -4,35 +4,33 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from actorkit.journal.protocols import StoredSnapshot
 from actorkit.persistence.extension.ownership import ShardOwnership
-
-_T = TypeVar("_T")
 
 GROUP_MAX: Final = 512
 _GROUP_MAX_BYTES: Final = 1 << 20
 _WAITING_MAX_BYTES: Final = 64 << 20
 
 
-class StreamQueue(Generic[_T]):
+class StreamQueue[T]:
     """At most one waiting item for each stream, and the task that stores them."""
 
     def __init__(self, waiting_max: int) -> None:
         self._waiting_max = waiting_max
-        self.waiting: OrderedDict[str, _T] = OrderedDict()
+        self.waiting: OrderedDict[str, T] = OrderedDict()
         self.task: asyncio.Task[None] | None = None
         self.saving: set[str] = set()
         """The streams whose snapshots are being stored, and are still wanted."""
 
-    def put(self, stream: str, item: _T) -> None:
+    def put(self, stream: str, item: T) -> None:
         """Add an item, or replace the stream's earlier one. If the queue is full, drop the oldest."""
         self.waiting[stream] = item
         if len(self.waiting) > self._waiting_max:
             self.pop_oldest()
 
-    def pop_oldest(self) -> _T:
+    def pop_oldest(self) -> T:
         return self._pop(next(iter(self.waiting)))
 
     def discard(self, stream: str) -> None:
@@ -44,7 +42,7 @@ class StreamQueue(Generic[_T]):
         while self.waiting:
             self.pop_oldest()
 
-    def _pop(self, stream: str) -> _T:
+    def _pop(self, stream: str) -> T:
         return self.waiting.pop(stream)
 
 

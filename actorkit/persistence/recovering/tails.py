@@ -49,6 +49,6 @@ async def recover_from(entity_type: EntityType, tail: Tail) -> Recovery | None:
     recovery = Recovery.of_snapshot(state, snapshot)
     try:
         await fold_in_slices(recovery, entity_type, snapshot.stream, events)
-    except (EventError, JournalCorrupt):
+    except EventError, JournalCorrupt:
         return None
     return recovery

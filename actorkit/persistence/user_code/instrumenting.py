@@ -112,7 +112,7 @@ def _codes_in(module: str | ast.Module, path: str) -> list[CodeType]:
     try:
         with warnings.catch_warnings(action="ignore"):
             return list(_nested(compile(module, path, "exec", dont_inherit=True)))
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return []
 
 

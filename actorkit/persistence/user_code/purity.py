@@ -322,7 +322,7 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
     for cls in classes:
         for base in cls.__mro__:
             if is_own_module(base.__module__, state):
-                # A copy, because Python 3.14 adds to a class when its annotations are first read.
+                # A copy, because Python adds to a class when its annotations are first read.
                 yield from list(cast("Mapping[str, Any]", vars(base)).items())
 
 

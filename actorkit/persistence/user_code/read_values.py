@@ -140,7 +140,7 @@ class ReadValues:
             names = {*vars(base), *defaults, "__name__", "__subclasses__"} - _DEFINING
             self._holders.append(_Holder(_Place(base.__qualname__, None, base), base, [], names, defaults=defaults))
             if issubclass(base, Enum):
-                self.add(base.__qualname__, *base.__members__.values())
+                self.add(base.__qualname__, *base.__members__.values())  # type: ignore[union-attr]
 
     def finish(self) -> dict[str, bytes]:
         """Return a hash of each value, by its label."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dis
 import inspect
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
@@ -21,19 +21,12 @@ def declared_attributes(cls: Any) -> tuple[str, ...]:
     for base in cls.__mro__:
         if base.__module__.startswith("actorkit."):
             continue
-        names.update(name for name, hint in _annotations(base).items() if "ClassVar" not in str(hint))
+        hints = get_annotations(base, format=Format.STRING)
+        names.update(name for name, hint in hints.items() if "ClassVar" not in hint)
         init = base.__dict__.get("__init__")
         if inspect.isfunction(init):
             names.update(each.argval for each in dis.get_instructions(init) if each.opname == "STORE_ATTR")
     return tuple(sorted(names - {"reason", "details", "args"}))
-
-
-def _annotations(cls: type[Any]) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return annotationlib.get_annotations(cls, format=annotationlib.Format.STRING)
-    return inspect.get_annotations(cls)
 
 
 def encode_declared(rejected: Rejected) -> msgspec.Raw:

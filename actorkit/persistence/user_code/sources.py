@@ -69,7 +69,7 @@ class Source:
 def _stamp_of(path: str) -> tuple[int, ...]:
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return status.st_mtime_ns, status.st_size
 
@@ -96,7 +96,7 @@ def globals_of(module: object) -> Mapping[str, Any]:
 
 
 def variable(namespace: Mapping[str, Any], name: str, default: object = None) -> Any:
-    """Return a global variable. Carry out a ``lazy import`` of Python 3.15, as the first use of the name would."""
+    """Return a global variable. Carry out a ``lazy import``, as the first use of the name would."""
     value: Any = namespace.get(name, default)
     if type(value).__name__ != "lazy_import":
         return value

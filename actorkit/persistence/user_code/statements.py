@@ -294,7 +294,7 @@ def outline_of(text: str) -> Outline | None:
     """Parse a module, or return ``None`` if the text is not Python. Clear the cache to free the syntax."""
     try:
         return Outline(text)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return None
 
 

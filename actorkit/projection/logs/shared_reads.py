@@ -6,32 +6,30 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from actorkit._util.tasks import Tasks
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 _Read: TypeAlias = tuple[Hashable, Callable[[], Awaitable[Any]]]
 """A read, with a key that equal reads have in common."""
 
 
-class Batcher(Generic[_T, _R]):
+class Batcher[T, R]:
     """Makes one call of the calls in one turn of the event loop. They all return in one turn too.
 
     No call waits for company, and none joins work that has already begun.
     """
 
-    def __init__(self, run: Callable[[list[_T]], Awaitable[Sequence[_R]]], tasks: Tasks) -> None:
+    def __init__(self, run: Callable[[list[T]], Awaitable[Sequence[R]]], tasks: Tasks) -> None:
         """``run`` returns a result for each item."""
         self._run = run
         self._tasks = tasks
-        self._items: list[_T] = []
-        self._next: asyncio.Task[Sequence[_R]] | None = None
+        self._items: list[T] = []
+        self._next: asyncio.Task[Sequence[R]] | None = None
 
-    async def call(self, item: _T) -> _R:
+    async def call(self, item: T) -> R:
         if self._next is None or self._next.done():
             self._items = []
             self._next = self._tasks.begin(self._run_next())
@@ -39,7 +37,7 @@ class Batcher(Generic[_T, _R]):
         self._items.append(item)
         return (await asyncio.shield(self._next))[index]
 
-    async def _run_next(self) -> Sequence[_R]:
+    async def _run_next(self) -> Sequence[R]:
         await asyncio.sleep(0)  # A task may start eagerly.
         self._next = None
         return await self._run(self._items)
@@ -67,8 +65,8 @@ class SharedReads:
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         return await self._read(min(ranges), frozenset(ranges.items()), partial(self._store.read_logs, ranges))
 
-    async def _read(self, shard: int, key: Hashable, read: Callable[[], Awaitable[_R]]) -> _R:
-        result: _R = await self._batchers[shard % partition_count(self._store)].call((key, read))
+    async def _read[R](self, shard: int, key: Hashable, read: Callable[[], Awaitable[R]]) -> R:
+        result: R = await self._batchers[shard % partition_count(self._store)].call((key, read))
         if isinstance(result, BaseException):
             raise result
         return result

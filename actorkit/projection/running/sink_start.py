@@ -186,7 +186,7 @@ def _code_mark(output: Output) -> str:
         elif inspect.isfunction(function) and top_of(str(function.__module__)) != "actorkit":
             try:
                 parts += [name, *inspect.getsource(function).split()]
-            except (OSError, SyntaxError, TokenError):
+            except OSError, SyntaxError, TokenError:
                 # Without its source, the sink equals no other. A dataclass generates special methods.
                 if not is_special:
                     parts.append(output.name)

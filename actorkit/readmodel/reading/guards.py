@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit._base.ids import NodeId
 from actorkit._util.forks import this_process
@@ -18,8 +18,6 @@ from actorkit._util.pacer import Pacer
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
-
-T = TypeVar("T")
 
 _DEFAULTS: Final = ReadModelSettings()
 _STOPPED: Final = "its ActorSystem has stopped, or its process has forked. After a new start, call system.view again"
@@ -83,7 +81,7 @@ class Guards:
         if ids != ():
             self.require(ids)
 
-    async def run(self, slices: Generator[object, None, T], ids: Iterable[str] | None) -> T:
+    async def run[T](self, slices: Generator[object, None, T], ids: Iterable[str] | None) -> T:
         """Run a long read, and return its result."""
         with closing(slices):
             self.check(ids)

@@ -18,7 +18,7 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Generator, Hashable
 from contextvars import Context
-from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
+from typing import Any, Final, Self, TypeAlias, TypeVar
 
 from actorkit._util.pacer import Pacer
 from actorkit.errors import Overloaded
@@ -37,7 +37,7 @@ _WAKE_S: Final = 12e-6
 _WAKE_STEPS: Final = 8
 
 
-class _Feed(Generic[V]):
+class _Feed[V]:
     def __init__(self, compute: _Compute[V]) -> None:
         self._compute = compute
         self.slices: _Slices[V] | None = None
@@ -99,7 +99,7 @@ class _Feed(Generic[V]):
             event.set()
 
 
-def _differs(page: Page[V], last: Page[V] | None) -> bool:
+def _differs[V](page: Page[V], last: Page[V] | None) -> bool:
     """Compare the entries by identity, because equal values can look different, as 1.0 and 1.00 do."""
     if last is None or page.next != last.next or page.entries.keys() != last.entries.keys():
         return True
@@ -129,7 +129,9 @@ class Feeds:
         """Whether the view must call ``wake`` at its next change."""
         self.closed = False
 
-    def follow(self, query: Hashable, compute: _Compute[V], require: Callable[[], None], pacer: Pacer) -> LivePage[V]:
+    def follow[V](
+        self, query: Hashable, compute: _Compute[V], require: Callable[[], None], pacer: Pacer
+    ) -> LivePage[V]:
         """Add a follower. It calls ``require`` before each page. Raises ``Overloaded``."""
         self._loop = asyncio.get_running_loop()
         self.pacer = pacer
@@ -208,7 +210,7 @@ class Feeds:
         self._timer = loop.call_later(max(_PAUSE_MIN_S, spent_s * _PAUSE_PER_WORK), self._work, loop)
 
 
-class LivePage(Generic[V]):
+class LivePage[V]:
     """An async iterator over the states of a page, as `Query.follow` returns it. Use it from one task.
 
     The iteration ends when the system stops, and after an error. Call `aclose` to end it earlier; an unreferenced

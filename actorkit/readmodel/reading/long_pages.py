@@ -11,14 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from actorkit.readmodel.reading.index import Entry
 from actorkit.readmodel.reading.ordered import SortedKeys
 from actorkit.readmodel.reading.pages import Order, Place
 from actorkit.readmodel.reading.search import SLICE, Search
 
-V = TypeVar("V")
 _Register: TypeAlias = Callable[[Callable[[str], None]], None]
 _BUCKETS: Final = 64
 
@@ -55,7 +54,7 @@ class ChangedKeys:
             self._keys.clear()
 
 
-class Walked(Generic[V]):
+class Walked[V]:
     """The matches between a cursor and the place that a walk has reached."""
 
     def __init__(self, entries: Mapping[str, Entry[V]], start: Place | None) -> None:

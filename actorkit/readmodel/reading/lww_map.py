@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from gc import is_tracked
 from types import MappingProxyType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -28,8 +28,6 @@ from actorkit.readmodel.reading.totals import Totals
 from actorkit.readmodel.reading.value_versions import VIEW_VERSION_BITS, sequence_of, value_version_of
 from actorkit.readmodel.settings import ReadModelSettings
 
-V = TypeVar("V")
-
 _DEFAULTS: Final = ReadModelSettings()
 _VIEW_VERSION_MASK: Final = (1 << VIEW_VERSION_BITS) - 1
 _DOUBTED: Final = -1
@@ -41,7 +39,7 @@ _new_tuple: Final[Callable[..., Any]] = tuple.__new__  # pyright: ignore[reportU
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class LwwMap(Generic[V]):
+class LwwMap[V]:
     """The last-writer-wins map behind one view: its entries by entity id, with indexes and change notifications.
 
     The arguments that ``View`` passes on from its callers are declared as ``Any``, because this class is compiled.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import chain, islice, repeat
 from operator import itemgetter
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -23,7 +23,6 @@ _NODE_MAX: Final = 64
 _first: Final = itemgetter(0)
 
 _Pair: TypeAlias = tuple[Any, str]
-_K = TypeVar("_K", str, _Pair)
 _Direction: TypeAlias = Callable[[list[Any]], Iterator[Any]]
 """``iter`` or ``reversed``."""
 _Node: TypeAlias = "_Leaf | _Branch"
@@ -31,22 +30,22 @@ _Heads: TypeAlias = Iterator[tuple[str, "_Node | None"]]
 """Ascending keys. A key that comes with a node stands for all keys of that node, and is the least of them."""
 
 
-class SortedKeys(Generic[_K]):
+class SortedKeys[K: (str, _Pair)]:
     """Distinct keys, or pairs of a value and a key, in ascending order."""
 
     __slots__ = ("_bounds", "_chunks")
 
-    def __init__(self, keys: Iterable[_K] = ()) -> None:
-        members: list[_K] = sorted(keys)
+    def __init__(self, keys: Iterable[K] = ()) -> None:
+        members: list[K] = sorted(keys)
         starts = range(0, len(members) or 1, _CHUNK_MAX)
-        self._chunks: list[list[_K]] = [untracked(members[at : at + _CHUNK_MAX]) for at in starts]
-        self._bounds: list[_K] = members[_CHUNK_MAX::_CHUNK_MAX]
+        self._chunks: list[list[K]] = [untracked(members[at : at + _CHUNK_MAX]) for at in starts]
+        self._bounds: list[K] = members[_CHUNK_MAX::_CHUNK_MAX]
         """For each chunk but the first, the least key that belongs in it."""
 
-    def __iter__(self) -> Iterator[_K]:
+    def __iter__(self) -> Iterator[K]:
         return chain.from_iterable(self._chunks)
 
-    def after(self, key: _K | None) -> Iterator[_K]:
+    def after(self, key: K | None) -> Iterator[K]:
         """Iterate over the keys above ``key``, which need not be a member. ``None`` starts at the first."""
         if key is None:
             return iter(self)
@@ -54,7 +53,7 @@ class SortedKeys(Generic[_K]):
         chunk = self._chunks[at]
         return chain(chunk[bisect_right(chunk, key) :], chain.from_iterable(self._chunks[at + 1 :]))
 
-    def before(self, key: _K | None) -> Iterator[_K]:
+    def before(self, key: K | None) -> Iterator[K]:
         """Iterate backwards over the keys below ``key``. ``None`` starts at the last."""
         chunks = self._chunks
         if key is not None:
@@ -63,7 +62,7 @@ class SortedKeys(Generic[_K]):
             chunks[at] = chunks[at][: bisect_left(chunks[at], key)]
         return chain.from_iterable(map(reversed, reversed(chunks)))
 
-    def add(self, key: _K) -> None:
+    def add(self, key: K) -> None:
         """Add a key that is not yet a member."""
         at = bisect_right(self._bounds, key)
         chunk = self._chunks[at]
@@ -73,7 +72,7 @@ class SortedKeys(Generic[_K]):
             self._chunks.insert(at + 1, upper)
             self._bounds.insert(at, upper[0])
 
-    def remove(self, key: _K) -> None:
+    def remove(self, key: K) -> None:
         """Remove a key, if it is a member."""
         at = bisect_right(self._bounds, key)
         chunk = self._chunks[at]

@@ -17,7 +17,7 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, Final, Generic, NamedTuple, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 
@@ -57,7 +57,7 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 
 
 @dataclass(frozen=True)
-class Page(Generic[V]):
+class Page[V]:
     """A part of a list, as `Query.page` returns it.
 
     Attributes:
@@ -162,7 +162,8 @@ class Order:
         return None if self.index is None else self.index.values.get(key)
 
     def _text(self, payload: bytes) -> str:
-        checksum = blake2b(_scope(self._name, self._kinds) + payload, digest_size=_CHECKSUM_BYTES).digest()
+        scope = _scope(self._name, self._kinds)  # type: ignore[arg-type]  # classes are hashable
+        checksum = blake2b(scope + payload, digest_size=_CHECKSUM_BYTES).digest()
         return urlsafe_b64encode(checksum + payload).rstrip(b"=").decode()
 
 

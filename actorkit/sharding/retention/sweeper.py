@@ -6,7 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -21,8 +21,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.handling.services import EntityServices
 from actorkit.sharding.region import Region
 from actorkit.sharding.retention.trimming import ReadRun, Trimmer
-
-T = TypeVar("T")
 
 _log = structlog.get_logger("actorkit.retention")
 
@@ -112,7 +110,7 @@ class Sweeper(ABC):
     async def _turn_on(self, feature: Feature) -> bool:
         return not await self._services.features.require(feature)
 
-    async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
+    async def _list[T](self, read: Callable[..., Awaitable[T]], after: object) -> T:
         """Read the next page of a listing of this sweeper's partition."""
         page = partial(read, after=after, limit=LISTED_AT_ONCE)
         return await in_partition(self._services.store, self._partition, page)
@@ -131,7 +129,7 @@ class Sweeper(ABC):
             found.update(await self._read_in_bulk(partial(read, batch)))
         return found
 
-    async def _read_in_bulk(self, read: Callable[[Store], Awaitable[dict[str, T]]]) -> dict[str, T]:
+    async def _read_in_bulk[T](self, read: Callable[[Store], Awaitable[dict[str, T]]]) -> dict[str, T]:
         """Run a read of many entities in this sweeper's partition. Return nothing if it fails."""
         try:
             return await in_partition(self._services.store, self._partition, read)
@@ -191,7 +189,7 @@ class Sweeper(ABC):
         due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
         return [due[start : start + size] for start in range(0, len(due), size)]
 
-    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
+    async def _each[T](self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
         """Run ``work`` for each entity, for several at once, and return the results in the order of ``streams``.
 
         An entity for which ``work`` fails or returns ``None`` is postponed, and does not stop the others.

@@ -8,7 +8,7 @@ within the deadline is unknown to it. Requests with an idempotency key may arriv
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from actorkit._node.system import ActorSystem
     from actorkit.testing.simulation.loop import SimulatedLoop
 
-
-A = TypeVar("A", bound=PersistentActor[Any, Any] | ShardedActor)
 
 _PATIENCE_S = 0.5
 """The time for which a client still waits after its deadline for the answer to arrive."""
@@ -208,7 +206,7 @@ class Client:
         self._waiting: dict[int, _Waiting] = {}
         network.listen(self.name, self._receive, process=process, refused=self._refused)
 
-    def get(self, cls: type[A], id: str) -> A:
+    def get[A: PersistentActor[Any, Any] | ShardedActor](self, cls: type[A], id: str) -> A:
         """Returns a reference to the entity of `cls` with this `id`, like `ActorSystem.get`."""
         declared = addressable_type_of(cls)
         return cast("A", EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers))

@@ -8,16 +8,13 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
 
 class _Cancellable(Protocol):
     def cancelled(self) -> bool: ...
-
-
-C = TypeVar("C", bound=_Cancellable)
 
 
 class CpuSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +36,7 @@ def check_cost(name: str, seconds: float) -> None:
         raise ValueError(f"{name} is {seconds}, but a cost must be a finite number of seconds, and not negative.")
 
 
-class Cpu(Generic[C]):
+class Cpu[C: _Cancellable]:
     """The one core of a slow process, with the callbacks that wait for it."""
 
     def __init__(self, settings: CpuSettings) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import ChainMap
 from collections.abc import Coroutine, Sequence
 from copy import copy
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -18,8 +18,6 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.notes import DECISION
 from actorkit.journal.protocols import Append, Conflict, Fenced, Recorded, Settlement, Store, StoredSnapshot
 from actorkit.journal.removal import Gaps
-
-T = TypeVar("T")
 
 
 class Write(NamedTuple):
@@ -230,7 +228,7 @@ def _flipped(snapshot: StoredSnapshot, part: float) -> StoredSnapshot:
     return msgspec.structs.replace(snapshot, payload=bytes(payload))
 
 
-def without_waiting(coroutine: Coroutine[Any, Any, T]) -> T:
+def without_waiting[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never waits, and return its result."""
     try:
         coroutine.send(None)

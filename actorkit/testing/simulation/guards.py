@@ -167,8 +167,7 @@ _namesakes = _Namesakes()
 
 
 _NOW = _Guarded(datetime.datetime, "datetime", ("now", "utcnow"), Reach.CLOCK)
-_TODAY = _Guarded(datetime.date, "date", ("today",) if sys.version_info >= (3, 15) else (), Reach.CLOCK)
-"""Before Python 3.15 it calls ``time.time``, which has a guard."""
+_TODAY = _Guarded(datetime.date, "date", ("today",), Reach.CLOCK)
 
 
 def _replace_in_type(cls: type, methods: dict[str, Any]) -> None:

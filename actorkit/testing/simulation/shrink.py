@@ -10,21 +10,19 @@ Pure: the caller runs the trials, and says when there have been enough.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from actorkit.testing.simulation.faults import Fault, FaultPlan
 from actorkit.testing.simulation.trial import Result, Trial
 
-S = TypeVar("S", bound=msgspec.Struct)
-
 _SHORTEST_S = 0.02
 _WEAKEST = 0.05
 _HEAL_MIN_S = 1.0
 
 
-def shrink(
+def shrink[S: msgspec.Struct](
     trial: Trial[S],
     kind: str,
     *,
@@ -61,12 +59,12 @@ def shrink(
     return trial, result
 
 
-def _with(trial: Trial[S], faults: Iterable[Fault]) -> Trial[S]:
+def _with[S: msgspec.Struct](trial: Trial[S], faults: Iterable[Fault]) -> Trial[S]:
     plan = FaultPlan(tuple(faults), trial.plan.heal_at_s)
     return msgspec.structs.replace(trial, plan=plan)
 
 
-def _fewer_faults(trial: Trial[S]) -> Iterator[Trial[S]]:
+def _fewer_faults[S: msgspec.Struct](trial: Trial[S]) -> Iterator[Trial[S]]:
     faults = trial.plan.faults
     size = len(faults)
     while size:
@@ -75,7 +73,7 @@ def _fewer_faults(trial: Trial[S]) -> Iterator[Trial[S]]:
         size //= 2
 
 
-def _less_asked(simpler: Callable[[S], Iterable[S]]) -> Callable[[Trial[S]], Iterator[Trial[S]]]:
+def _less_asked[S: msgspec.Struct](simpler: Callable[[S], Iterable[S]]) -> Callable[[Trial[S]], Iterator[Trial[S]]]:
     def step(trial: Trial[S]) -> Iterator[Trial[S]]:
         for settings in simpler(trial.settings):
             yield msgspec.structs.replace(trial, settings=settings)
@@ -83,7 +81,7 @@ def _less_asked(simpler: Callable[[S], Iterable[S]]) -> Callable[[Trial[S]], Ite
     return step
 
 
-def _weaker_faults(trial: Trial[S]) -> Iterator[Trial[S]]:
+def _weaker_faults[S: msgspec.Struct](trial: Trial[S]) -> Iterator[Trial[S]]:
     plan = trial.plan
     last_s = max((fault.start_s + fault.duration_s for fault in plan.faults), default=0.0)
     for heal_at_s in (last_s, plan.heal_at_s / 2):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -20,7 +20,7 @@ from actorkit.testing.simulation.faults import FaultPlan
 S = TypeVar("S", bound=msgspec.Struct)
 
 
-class Trial(msgspec.Struct, Generic[S], frozen=True):
+class Trial[S: msgspec.Struct](msgspec.Struct, frozen=True):
     """The facts that a run depends on; equal trials of one program have equal traces."""
 
     seed: int
@@ -83,7 +83,7 @@ class Simulation(Protocol[S]):
         ...
 
 
-class Case(msgspec.Struct, Generic[S], frozen=True, kw_only=True):
+class Case[S: msgspec.Struct](msgspec.Struct, frozen=True, kw_only=True):
     """A trial that has found something once."""
 
     found: str

@@ -25,7 +25,7 @@ import re
 from collections.abc import Awaitable, Callable, Coroutine, Generator, MutableMapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -43,8 +43,6 @@ from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import INJECTED_REFUSAL, StoreSettings
 from actorkit.workflow.function.endings import is_defect, leaves
-
-T = TypeVar("T")
 
 _POLL_S = 0.001
 _EXPECTED = frozenset({"journal.failed", "entity.recovery_failed", "partition.unavailable"})
@@ -92,7 +90,7 @@ class World(Machines):
 
     # -------------------------------------------------------------------------------------------------------- running
 
-    def run(self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
         """Starts the nodes and the fault plan, runs a scenario, and then discards the simulation.
 
         Raises:
@@ -119,7 +117,7 @@ class World(Machines):
         if reach is not Reach.ENVIRONMENT:
             raise self.loop.refusal(f"{what} (called in {caller.f_globals.get('__name__')})", reach)
 
-    async def _main(self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
+    async def _main[T](self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
         for node in self.nodes:
             node.start()
         await self.up()
@@ -154,7 +152,7 @@ class World(Machines):
         process = self.loop.new_process(name)
         return Client(self.loop, self.network, process, names, first=first, deadline_s=self._deadline_s)
 
-    async def spawn(self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> T:
+    async def spawn[T](self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> T:
         """Runs `coroutine` in `process` as a task with this `name`, and returns its result. Internal."""
         future: Awaitable[T] = self.loop.create_future()
         task = self.loop.start_in(process, coroutine, name=name)

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 from actorkit._base.process import is_shutdown
 from actorkit._util.introspection import signature_of
@@ -20,12 +20,10 @@ from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent
 from actorkit.workflow.model.texts import error_text
 
-T = TypeVar("T")
-
 _log = get_logger("actorkit.workflow")
 
 
-class Dependency(Generic[T]):
+class Dependency[T]:
     """A function marked with ``@dependency``."""
 
     def __init__(self, provider: Callable[..., Any]) -> None:
@@ -77,13 +75,13 @@ class Override:
 
 
 @overload
-def dependency(provider: Callable[..., AsyncIterator[T]], /) -> Dependency[T]: ...
+def dependency[T](provider: Callable[..., AsyncIterator[T]], /) -> Dependency[T]: ...
 @overload
-def dependency(provider: Callable[..., Iterator[T]], /) -> Dependency[T]: ...
+def dependency[T](provider: Callable[..., Iterator[T]], /) -> Dependency[T]: ...
 @overload
-def dependency(provider: Callable[..., Awaitable[T]], /) -> Dependency[T]: ...
+def dependency[T](provider: Callable[..., Awaitable[T]], /) -> Dependency[T]: ...
 @overload
-def dependency(provider: Callable[..., T], /) -> Dependency[T]: ...
+def dependency[T](provider: Callable[..., T], /) -> Dependency[T]: ...
 def dependency(provider: Callable[..., Any], /) -> Dependency[Any]:
     """Declare an object that steps share, such as an HTTP client or a database engine.
 
@@ -106,7 +104,7 @@ class _Injected:
         return f"inject({self.dependency.name})"
 
 
-def inject(dependency: Dependency[T], /) -> T:
+def inject[T](dependency: Dependency[T], /) -> T:
     """Mark a parameter of a step as a dependency: `client: httpx.AsyncClient = inject(http)`.
 
     The system that runs the step passes the value. The parameter is not stored, so adding or removing one does not

@@ -5,16 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 
 from actorkit.logs import get_logger
-
-T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")
 
 
-def call_with_django(function: Callable[[], T]) -> T:
+def call_with_django[T](function: Callable[[], T]) -> T:
     """Call ``function`` in a long-lived thread, and close that thread's broken or expired Django connections."""
     _close_old_connections()
     try:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from functools import partial, wraps
 from types import CodeType, CoroutineType, FrameType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from actorkit._util.coroutine_like import CoroutineLike, looks_async
 from actorkit._util.introspection import is_in_task_repr
@@ -24,9 +24,6 @@ from actorkit._util.old_runs import is_in_old_run
 from actorkit.errors import HoldRun
 from actorkit.persistence.calls import unsent_watcher
 from actorkit.workflow.model.failures import mark_permanent
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 _POP_TOP: Final = dis.opmap["POP_TOP"]
 _FRAMES_MAX: Final = 12
@@ -158,7 +155,7 @@ class _TrackedCall(CoroutineLike[Any]):
         return f"<call of {self._name}>"
 
 
-def tracked(name: str, call: Coroutine[Any, Any, T], *parts: object) -> Coroutine[Any, Any, T]:
+def tracked[T](name: str, call: Coroutine[Any, Any, T], *parts: object) -> Coroutine[Any, Any, T]:
     """Return a coroutine for ``call`` that is watched like the call of an entity.
 
     ``parts`` are the calls that it would await. They are closed with it, if it has not begun.
@@ -180,7 +177,7 @@ def _note_unused(unused: list[str], report: Callable[[str], None] | None, call: 
         report(call)
 
 
-def tracks_calls(method: F) -> F:
+def tracks_calls[F: Callable[..., Any]](method: F) -> F:
     """Decorate an ``async def``, so that its calls are ``tracked``."""
 
     @wraps(method)
@@ -190,7 +187,7 @@ def tracks_calls(method: F) -> F:
     return cast("F", looks_async(call))
 
 
-def call_def_step(name: str, dropped: DroppedCalls, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+def call_def_step[T](name: str, dropped: DroppedCalls, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call the function of a ``def`` step that ``dropped`` watches. Raises ``HoldRun`` if it has dropped a call."""
     unused: list[str] = []
     token = _def_step.set((current_loop(), unused))
@@ -204,7 +201,7 @@ def call_def_step(name: str, dropped: DroppedCalls, function: Callable[..., T], 
     return result
 
 
-async def call_async_step(
+async def call_async_step[T](
     name: str, dropped: DroppedCalls, function: Callable[..., Coroutine[Any, Any, T]], /, *args: Any, **kwargs: Any
 ) -> T:
     """Call the function of a step that ``dropped`` watches. Raises ``HoldRun`` if it has dropped a call."""

@@ -6,15 +6,13 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
 from actorkit.workflow.model.failures import mark_permanent
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +79,7 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
     return hook
 
 
-def call_with_hooks(attempt: Attempt, function: Callable[[], T]) -> T:
+def call_with_hooks[T](attempt: Attempt, function: Callable[[], T]) -> T:
     """Call the function of a ``def`` step inside the ``def`` hooks."""
     with ExitStack() as stack:
         for manager in _managers(attempt, are_async=False):
@@ -94,7 +92,7 @@ def call_with_hooks(attempt: Attempt, function: Callable[[], T]) -> T:
     raise failure  # A hook has suppressed it.
 
 
-async def await_with_hooks(attempt: Attempt, begin: Callable[[], Awaitable[T]], *, has_thread: bool) -> T:
+async def await_with_hooks[T](attempt: Attempt, begin: Callable[[], Awaitable[T]], *, has_thread: bool) -> T:
     """Await a step's attempt inside the step hooks. With ``has_thread``, the step's thread runs the ``def`` hooks."""
     async with AsyncExitStack() as stack:
         for manager in _managers(attempt, are_async=True):

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 import msgspec
 
 from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.model.failures import mark_permanent
 from actorkit.workflow.output import decode_part, encode_part
-
-T = TypeVar("T")
 
 _PROGRESS_MAX_BYTES: Final = 4_096
 
@@ -50,7 +48,7 @@ def progress(value: object) -> None:
 @overload
 def last_progress() -> Any: ...
 @overload
-def last_progress(default: T) -> T: ...
+def last_progress[T](default: T) -> T: ...
 def last_progress(default: Any = None) -> Any:
     """Return the newest value that the current step has passed to `progress`, in this attempt or an earlier one.
 
@@ -68,7 +66,7 @@ def shown_progress(encoded: bytes) -> Any:
     value = decode_part(encoded) if encoded else None
     try:
         shown = msgspec.json.encode(value)
-    except (TypeError, RecursionError):  # For example, a dict has the key None.
+    except TypeError, RecursionError:  # For example, a dict has the key None.
         return repr(value)
     return msgspec.json.decode(shown)
 

@@ -8,15 +8,13 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actorkit._util.bare_loop import BareLoop
 from actorkit._util.forks import this_process
 from actorkit.logs import get_logger
 from actorkit.workflow.attempt.django_connections import call_with_django
 from actorkit.workflow.attempt.scope import publisher
-
-T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")
 
@@ -32,7 +30,7 @@ class StepThreads:
         self._pool = pool
         self._calls: dict[asyncio.Future[Any], None] = {}
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         """Call ``function`` in a thread, with the caller's context variables.
 
         A thread cannot be interrupted, so a cancellation takes effect when the function has returned. Otherwise a
@@ -81,7 +79,7 @@ step_threads: Final[ContextVar[StepThreads]] = ContextVar("actorkit_step_threads
 """The thread pool of the ``ActorSystem`` that runs the current step."""
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Call ``function`` in the pool of the current step's system, or else in the event loop's default pool."""
     if isinstance(asyncio.get_running_loop(), BareLoop):
         return _call(function)
@@ -91,7 +89,7 @@ async def in_thread(function: Callable[[], T]) -> T:
     return await asyncio.to_thread(_call, function)
 
 
-def _call(function: Callable[[], T]) -> T:
+def _call[T](function: Callable[[], T]) -> T:
     try:
         return function()
     except StopIteration as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -21,8 +21,6 @@ from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import Inputs, StepOutcome, decode_rejection
 from actorkit.workflow.model.step_names import transaction_label
-
-T = TypeVar("T")
 
 scopes: Final[ContextVar[tuple[object, ...]]] = ContextVar("actorkit_scopes", default=())
 """The enclosing blocks of the current task, such as ``async with`` blocks under a limit.
@@ -119,7 +117,7 @@ class PartForwarding(msgspec.Struct, frozen=True):
 Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | AnswerWait | PartForwarding | Wait
 
 
-class Step(Generic[T]):
+class Step[T]:
     """One piece of work that the workflow function has requested. The function may have stopped waiting for it."""
 
     __slots__ = (

@@ -6,7 +6,7 @@ from asyncio import CancelledError
 from collections.abc import Callable
 from functools import lru_cache
 from types import GenericAlias, TracebackType
-from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin
 
 from actorkit._base.serialization.encoding import Encoding, check_size
 from actorkit._base.serialization.exchange import exchanged_encoding
@@ -19,13 +19,10 @@ from actorkit.workflow.model.answers import REQUEST, unanswered
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, encode_checked_rejection
 from actorkit.workflow.model.rejections import as_rejection
 
-R = TypeVar("R")
-Q_co = TypeVar("Q_co", bound="Request[Any]", covariant=True)
-
 _NO_REPLY: Final = b"\xc0"
 
 
-class Request(Generic[R]):
+class Request[R]:
     """The base class of a request to a run. Its type argument is the type of the reply.
 
     ::
@@ -68,7 +65,7 @@ def _request_type(cls: type[Any]) -> RequestType:
 request_type: Final[Callable[[Any], RequestType]] = lru_cache(maxsize=1024)(_request_type)
 
 
-class Received(Generic[Q_co]):
+class Received[Q_co: Request[Any]]:
     """One request in the workflow function, as `async with run.receive(Rename) as request` gives it."""
 
     __slots__ = ("_execution", "_id", "_type", "_value")
@@ -87,7 +84,7 @@ class Received(Generic[Q_co]):
         """The request that the caller has sent."""
         return self._value
 
-    def reply(self: Received[Request[R]], reply: R) -> None:
+    def reply[R](self: Received[Request[R]], reply: R) -> None:
         """Answer the request. The caller gets the reply once the run's progress so far is stored.
 
         Raises:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from types import CodeType, FrameType
-from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
+from typing import Any, Final, TypeVarTuple, Unpack, cast
 from weakref import ref
 from zlib import crc32
 
@@ -25,7 +25,6 @@ from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
 from actorkit.workflow.function.generators import Generators
 from actorkit.workflow.function.tasks import FunctionTask, report_error
 
-T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 _CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
@@ -36,11 +35,6 @@ It then tries to close the task's coroutine just as often.
 """
 NEVER_US: Final = 253_370_764_800_000_000
 """The beginning of the year 9999. Timers from then on never fire."""
-_AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""Maps each function that creates tasks for ``asyncio.as_completed`` to the variable that holds its awaitables.
-
-The first function is used before Python 3.13, and the second since.
-"""
 
 
 class Scheduled(asyncio.TimerHandle):
@@ -155,7 +149,7 @@ class DeterministicLoop(BareLoop):
                 call = ready.popleft()
                 if call.callback is not None:
                     call.context.run(call.callback, *call.args)
-                # On Python 3.12 a task's error refers to this frame. A cycle would delay the report of a dropped task.
+                # A task's error may refer to this frame. A cycle would delay the report of a dropped task.
                 del call
         finally:
             sys.set_asyncgen_hooks(*hooks)
@@ -335,7 +329,7 @@ class DeterministicLoop(BareLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
         *,
@@ -453,9 +447,8 @@ def _given_to_as_completed(frame: FrameType | None) -> object:
     They can only be found on the call stack.
     """
     while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
-        argument = _AS_COMPLETED.get(frame.f_code.co_qualname)
-        if argument is not None:
-            return frame.f_locals.get(argument, ())
+        if frame.f_code.co_qualname == "_AsCompletedIterator.__init__":
+            return frame.f_locals.get("aws", ())
         frame = frame.f_back
     return None
 

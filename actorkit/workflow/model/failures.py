@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from enum import Enum, auto
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from actorkit.errors import (
     CallError,
@@ -16,8 +16,6 @@ from actorkit.errors import (
     SubjectErased,
     ValueTooLarge,
 )
-
-E = TypeVar("E", bound=BaseException)
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
 """The prefix of the reason for holding a run, if one of its steps keeps crashing or stalling its node.
@@ -72,7 +70,7 @@ def cause_of_hold(why: str) -> HoldCause:
     return HoldCause.OTHER
 
 
-def mark_permanent(error: E) -> E:
+def mark_permanent[E: BaseException](error: E) -> E:
     """Mark this error object as not worth a retry, whatever its class, and return it.
 
     An example is the ``TypeError`` for an oversized part.

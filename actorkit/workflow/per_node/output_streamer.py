@@ -237,7 +237,7 @@ class PartStreamer:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(until_s):
                         await something_new
-            except (CallError, JournalError):
+            except CallError, JournalError:
                 return None
             finally:
                 del listeners[something_new]

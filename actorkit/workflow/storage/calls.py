@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from actorkit._base.ids import PersistenceId
 from actorkit._base.serialization.given import digest_as_given, with_given
@@ -18,10 +18,6 @@ from actorkit.workflow.model.beginnings import Beginning
 
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
-
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 @cache
@@ -41,7 +37,7 @@ def run_handler(method: HandlerDeclaration[RunEntity, ..., Any]) -> Handler:
     return entity_type_of(run_entity()).by_stored_name[method.stored_name]
 
 
-def run_call(
+def run_call[**P, R](
     target: CallTarget,
     pid: PersistenceId,
     method: HandlerDeclaration[RunEntity, P, R],
@@ -56,14 +52,14 @@ def run_call(
     return Call(target, pid, handler, args if is_complete else handler.signature.bind(args, kwargs))
 
 
-def run_message(
+def run_message[**P](
     run: str, method: HandlerDeclaration[RunEntity, P, None], /, *args: P.args, **kwargs: P.kwargs
 ) -> Call[None]:
     """Create a message to a run, for an entity to pass to ``self.send``. ``run`` has the form ``workflow/id``."""
     return run_call(NOWHERE, PersistenceId.parse(run), method, *args, **kwargs)
 
 
-def as_given(made: Coroutine[Any, Any, R], given: Mapping[int, bytes] | None = None) -> Coroutine[Any, Any, R]:
+def as_given[R](made: Coroutine[Any, Any, R], given: Mapping[int, bytes] | None = None) -> Coroutine[Any, Any, R]:
     """Let the key of a run's command match a retry whose validators have converted its values differently.
 
     The command's arguments hold those values encoded. ``given`` has their hashes from before validation, by position.

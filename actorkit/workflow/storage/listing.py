@@ -161,7 +161,7 @@ class RunListing:
     def _decode(self, after: str) -> RunKey:
         try:
             cursor = msgspec.json.decode(urlsafe_b64decode(after + "=="), type=_Cursor)
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             cursor = None
         if cursor is None or self._wanted.workflow not in (None, cursor.stream.partition("/")[0]):
             raise ValueError(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from actorkit.journal.protocols import Store
 from actorkit.persistence.actor import PersistentActor
@@ -10,12 +10,10 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.recovery import recover
 from actorkit.persistence.state import State
 
-S = TypeVar("S", bound=State)
-
 _PAGE_EVENTS: Final = 1_000
 
 
-async def stored_state(
+async def stored_state[S: State](
     store: Store, cls: type[PersistentActor[S, Any]], stream: str, *, page_events: int = _PAGE_EVENTS
 ) -> S:
     """Return the state after the newest event of ``stream``, or the empty state if it has no events."""

@@ -114,7 +114,7 @@ class Service(sql_service.Service):
     async def _commit(self, by_pool: dict[str, list[Waiting]]) -> None:
         try:
             rows = await self._writers.fetch(RESERVE_TOGETHER, *arguments_of(by_pool))
-        except (asyncpg.UniqueViolationError, asyncpg.DeadlockDetectedError):
+        except asyncpg.UniqueViolationError, asyncpg.DeadlockDetectedError:
             rows = []  # The statement has stored nothing.
         # A pool grants all its reservations or none, and its highest version belongs to the last one.
         for row in sorted(rows, key=itemgetter("version"), reverse=True):

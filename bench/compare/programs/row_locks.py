@@ -46,7 +46,7 @@ async def start(
             async with in_order, pool.acquire() as connection:
                 try:
                     return await reserve(connection, key, units, request)
-                except (asyncpg.UniqueViolationError, SoldOut):
+                except asyncpg.UniqueViolationError, SoldOut:
                     if earlier := await connection.fetchval(EARLIER, key, request):
                         return str(earlier)
                     raise

@@ -35,7 +35,7 @@ class VirtualClock:
         library = directory / "pacer.so"
         file = directory / "clock"
         self.environment = {"LD_PRELOAD": str(library), "PACER_FILE": str(file)}
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", SOURCE, "-o", library, "-ldl"], check=True)
+        subprocess.run(["cc", "-std=c23", "-O2", "-shared", "-fPIC", SOURCE, "-o", library, "-ldl"], check=True)
         self._pacer = ctypes.CDLL(str(library), use_errno=True)
         self._pacer.pacer_open.restype = ctypes.c_void_p
         for function in (self._pacer.pacer_count, self._pacer.pacer_cpu, self._pacer.pacer_now):

@@ -11,13 +11,12 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from actorkit.cluster import NodeId
 
 __all__ = ["NODE_TOKEN_PATTERN", "OWNER_HEADER", "SERVED_BY_HEADER", "OwnerHints", "node_token"]
 
-N = TypeVar("N", bound=Hashable)
 
 OWNER_HEADER: Final = "Pool-Owner"
 SERVED_BY_HEADER: Final = "Served-By"
@@ -32,7 +31,7 @@ def node_token(node: NodeId) -> str:
     return blake2b(node.incarnation.encode(), digest_size=8).hexdigest()
 
 
-class OwnerHints(Generic[N]):
+class OwnerHints[N: Hashable]:
     """What a client has learned from the two headers. ``N`` is the client's handle for a node, such as its URL."""
 
     def __init__(self, pools_max: int = POOLS_MAX) -> None:

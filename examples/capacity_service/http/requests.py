@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
 from hashlib import sha256
-from typing import Annotated, Any, Final, Generic, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -56,7 +56,6 @@ __all__ = [
     "scoped_key",
 ]
 
-T = TypeVar("T")
 
 ITEMS_MAX: Final = 64
 """The most items of an all-or-nothing request. Each is one call, and a transaction takes this many calls."""
@@ -253,7 +252,7 @@ class ListRequest(Struct, frozen=True):
     cursor: str = ""
 
 
-class Body(Generic[T]):
+class Body[T]:
     """Decodes one kind of body."""
 
     def __init__(self, type: type[T]) -> None:
@@ -306,7 +305,7 @@ def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
     try:
         if "labels" in asked:
             asked["labels"] = msgspec.json.decode(asked["labels"])
-    except (msgspec.MsgspecError, UnicodeEncodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeEncodeError, RecursionError:
         raise Problem(
             400, "invalid-request", 'labels must be a JSON object of strings, such as {"kind":"large"}.'
         ) from None
@@ -324,7 +323,7 @@ def parse_list_query(query: Mapping[str, str]) -> ListRequest:
         raise _invalid("query", error) from None
 
 
-def or_none(value: T | UnsetType) -> T | None:
+def or_none[T](value: T | UnsetType) -> T | None:
     """Return a member's value, or ``None`` if it is absent."""
     if isinstance(value, UnsetType):
         return None

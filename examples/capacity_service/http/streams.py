@@ -53,7 +53,7 @@ async def changes(request: web.Request, system: ActorSystem, headers: dict[str, 
         await response.prepare(request)
         if request.method != "HEAD":
             await _send(response, wanted, found, origin)
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         # The client has gone, or takes nothing.
         if request.transport is not None:
             request.transport.abort()

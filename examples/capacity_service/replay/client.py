@@ -235,7 +235,7 @@ class ServiceClient:
         headers = {"Content-Type": "application/json"}
         try:
             answer = await self._attempt("POST", url + path, headers, msgspec.json.encode(body))
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
         return Response(answer.status, answer.body, 1, self._wall(started_s), self._wall())
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Coroutine
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import click
 from click.core import ParameterSource
@@ -47,8 +47,6 @@ PROGRESS_INTERVAL_S = 0.2
 ABANDON_PERCENT = 5
 BRANCHES = 5
 """The data has two hotels. Ten give each of three nodes some to lose."""
-
-R = TypeVar("R")
 
 
 def _parse_speed(context: click.Context, option: click.Parameter, value: str) -> float | None:
@@ -377,7 +375,7 @@ def _first(failures: BaseExceptionGroup[Exception]) -> BaseException:
     return failure
 
 
-def _run(main: Coroutine[Any, Any, R]) -> R:
+def _run[R](main: Coroutine[Any, Any, R]) -> R:
     """Run ``main``, on uvloop if that is installed."""
     loop_factory = None
     with suppress(ImportError):

@@ -50,8 +50,6 @@ from actorkit.persistence.user_code.identity import identity_of_state
 from actorkit.projection import Table, key, on
 from actorkit.projection.rows.columns import Columns
 
-pytestmark = pytest.mark.dependency("pydantic")
-
 T = TypeVar("T")
 
 

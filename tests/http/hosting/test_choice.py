@@ -63,7 +63,6 @@ async def test_a_node_serves_a_route_that_a_specification_fixes(system, named):
 
 
 @pytest.mark.thorough
-@pytest.mark.dependency("uvicorn", "websockets")
 async def test_the_extra_serves_websockets(system):
     async def greet(scope, receive, send):
         assert (await receive())["type"] == "websocket.connect"

@@ -10,7 +10,7 @@ from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from tests.support.postgres import PostgresServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.compiled, pytest.mark.dependency("asyncpg")]
+pytestmark = [pytest.mark.slow, pytest.mark.compiled]
 
 
 @pytest.mark.even_if_slow

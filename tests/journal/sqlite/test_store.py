@@ -684,9 +684,7 @@ async def test_too_many_waiting_writes_are_unavailable(journal: SqliteJournal, f
 async def test_a_snapshot_is_in_the_transaction_that_is_waited_for_also_where_tasks_begin_at_once(
     journal: SqliteJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begins_at_once = getattr(asyncio, "eager_task_factory", None)
-    if begins_at_once is None:
-        pytest.skip("platform: only Python 3.12 and later has tasks that begin at once")
+    begins_at_once = asyncio.eager_task_factory
     saved: list[int] = []
     monkeypatch.setattr(sqlite_snapshots, "_save", lambda db, snapshots: saved.append(len(snapshots)))
 

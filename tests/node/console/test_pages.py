@@ -33,7 +33,7 @@ from tests.node.console.kit import fill, reaches
 from tests.node.console.visitor import Visitor, bearer, links
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.dependency("jinja2")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 ACTIONS = [route.path for route in ROUTES if route.access == "act"]
 
 

@@ -3,12 +3,12 @@
 import asyncio
 import base64
 import subprocess
+from compression import zstd
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import sqlalchemy as sa
 import structlog
-import zstandard
 from click.testing import CliRunner
 
 from actorkit import (
@@ -116,8 +116,8 @@ def readable(*directories):
         except FileNotFoundError:  # The server has removed it meanwhile.
             continue
         yield file, data
-        while "cold" in file.parts and (start := data.find(zstandard.FRAME_HEADER)) >= 0:
-            frame = zstandard.ZstdDecompressor().decompressobj()
+        while "cold" in file.parts and (start := data.find(b"\x28\xb5\x2f\xfd")) >= 0:
+            frame = zstd.ZstdDecompressor()
             yield file, frame.decompress(data[start:])
             data = frame.unused_data
 

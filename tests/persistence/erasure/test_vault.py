@@ -26,8 +26,6 @@ from actorkit.errors import ConfigurationError, SubjectErased, VaultError
 from actorkit.persistence.history import plain
 from tests.support.pgbouncer import running_pgbouncer
 
-pytestmark = [pytest.mark.each_python, pytest.mark.dependency("cryptography")]
-
 
 class Files:
     """A vault in SQLite, and what an operator can do to its two databases."""

@@ -4,16 +4,15 @@ import linecache
 from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from heapq import heappush
-from typing import Annotated, Any, Generic, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, TypeAliasType, TypedDict, TypeVar
 
 import pytest
 from pydantic import BaseModel
-from typing_extensions import TypeAliasType
 
 from actorkit import State, field
 from actorkit.persistence.user_code.plain_changes import find_plain_change
 
-pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
+pytestmark = pytest.mark.thorough
 
 
 @dataclass(frozen=True)

@@ -12,8 +12,6 @@ import pytest
 
 from actorkit.persistence.user_code.identity import identity_of_state
 
-pytestmark = pytest.mark.each_python
-
 SHOP = '''
 """A shop."""
 from __future__ import annotations

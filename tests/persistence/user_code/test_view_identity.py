@@ -7,7 +7,7 @@ import sys
 import pytest
 from structlog.testing import capture_logs
 
-pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
+pytestmark = pytest.mark.thorough
 
 SOURCE = '''
 from typing import Annotated, NamedTuple

@@ -6,7 +6,7 @@ import pytest
 
 from examples.capacity_service.entity import Pool
 
-pytestmark = [pytest.mark.thorough, pytest.mark.each_python]
+pytestmark = pytest.mark.thorough
 PROGRAM = """
 import dataclasses, enum, functools, math, os, pathlib, random, time, typing, uuid
 from collections import Counter

@@ -11,7 +11,6 @@ from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, slow, take_back
 
 __all__ = ["no_effects"]
-pytestmark = pytest.mark.each_python
 
 
 @step

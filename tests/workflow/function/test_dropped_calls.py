@@ -11,7 +11,7 @@ from actorkit import Rejected, Run, State, StateActor, Worker, Workers, command,
 from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, settings, slow, take_back
 
-pytestmark = [pytest.mark.each_python, pytest.mark.filterwarnings("ignore:.* was never awaited")]
+pytestmark = pytest.mark.filterwarnings("ignore:.* was never awaited")
 
 __all__ = ["no_effects"]
 

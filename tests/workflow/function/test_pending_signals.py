@@ -12,7 +12,6 @@ from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back
 
 __all__ = ["no_effects"]
-pytestmark = pytest.mark.each_python
 
 
 @dataclass

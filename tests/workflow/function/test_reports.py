@@ -10,7 +10,6 @@ from actorkit import Rejected, Run, step, workflow
 from tests.workflow.kit import act, assert_names, no_effects, reaches, restarted, slow
 
 __all__ = ["no_effects"]
-pytestmark = pytest.mark.each_python
 
 
 @pytest.fixture

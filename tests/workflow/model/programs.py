@@ -337,7 +337,7 @@ class Interpreter:
             case Catch(part):
                 try:
                     await self._execute(part, f"{label}.c")
-                except* (Rejected, TimeoutError):
+                except* Rejected, TimeoutError:
                     self._seen.append(f"{label} caught")
             case Finally(part, cleanup):
                 try:

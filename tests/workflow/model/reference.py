@@ -397,7 +397,7 @@ class _Execution:
             phase, result = "done", self._main.result()
         except _Again as again:
             phase, result = "again", again.args[0]
-        except (Rejected, TimeoutError, asyncio.CancelledError, BaseExceptionGroup):
+        except Rejected, TimeoutError, asyncio.CancelledError, BaseExceptionGroup:
             phase, result = "refused", None
         while left := [task for task in self.tasks if not task.done()]:
             for task in left:

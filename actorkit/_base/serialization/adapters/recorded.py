@@ -16,7 +16,7 @@ from actorkit._base.serialization.metadata import Node, has_function
 def _unless_refused(validate: Callable[..., Any], value: Any, *rest: Any) -> Any:
     try:
         return validate(value, *rest)
-    except (ValueError, AssertionError):
+    except ValueError, AssertionError:
         return value
 
 

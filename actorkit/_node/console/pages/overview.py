@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
@@ -31,8 +31,6 @@ from actorkit.workers.listing import PoolStatus
 from actorkit.workflow.model.failures import SLOW_CLEANUP_ADVICE
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.failing import FAILING_MAX, RETRYING_PHASES
-
-T = TypeVar("T")
 
 _FINDINGS_MAX: Final = 100
 _REJECTED_COUNTED_MAX: Final = 100
@@ -99,7 +97,7 @@ async def overview(page: Page) -> web.Response:
     )
 
 
-async def _checked(
+async def _checked[T](
     name: str, cached: Cached[list[T]], check: Callable[[list[T]], Iterable[Finding]], section: str = ""
 ) -> list[Finding]:
     """Schedules, limits and pools are replayed, which may need the archive. A failed check is a finding too."""

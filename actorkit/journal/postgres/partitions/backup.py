@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from actorkit._base.postgres.driver import FAILURES, described, identifier
 from actorkit._base.postgres.programs import Program
@@ -37,8 +37,6 @@ from actorkit.journal.postgres.partitions.manifest import (
     write_manifest,
 )
 from actorkit.journal.postgres.partitions.tables import PAUSE
-
-_T = TypeVar("_T")
 
 _STEP_MAX_S: Final = 0.5
 """The time limit for each of the two steps during which writes wait."""
@@ -172,10 +170,10 @@ async def _try_snapshots(connector: Connector, urls: Sequence[str], sessions: Ex
     return sources
 
 
-async def _on_all(sources: list[_Source], step: Callable[[_Source], Awaitable[_T]], limit_s: float | None) -> list[_T]:
+async def _on_all[T](sources: list[_Source], step: Callable[[_Source], Awaitable[T]], limit_s: float | None) -> list[T]:
     """Run a step on all partitions at once. The first failure ends it everywhere."""
 
-    async def run(source: _Source) -> _T:
+    async def run(source: _Source) -> T:
         with naming(source.number, among=sources):
             try:
                 async with asyncio.timeout(limit_s):

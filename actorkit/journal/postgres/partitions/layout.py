@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from actorkit._base.postgres.address import Address, parse_address
 from actorkit._base.postgres.driver import Connection, identifier
@@ -19,8 +19,6 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.connections import Database
 from actorkit.journal.postgres.partitions.addresses import resolve, schema_of, stored_url
 from actorkit.journal.settings import PostgresSettings
-
-_T = TypeVar("_T")
 
 COUNT: Final = "partitions"
 NUMBER: Final = "partition"
@@ -160,7 +158,7 @@ class Connector:
         closing.callback(session.raw.terminate)
         return session
 
-    async def transaction(self, url: str, work: Callable[[Connection], Awaitable[_T]]) -> _T:
+    async def transaction[T](self, url: str, work: Callable[[Connection], Awaitable[T]]) -> T:
         return await self.database(url).general.transaction(work)
 
     async def look(self, url: str) -> Sight:

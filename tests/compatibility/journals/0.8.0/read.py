@@ -215,6 +215,12 @@ async def check_pools_after_expiry(system, bookings):
     await check_reservation(system, "hall~to-confirm", "held", 64)
 
 
+def accept_tables(database):
+    """The tables were written on Python 3.11, whose hashes of the handlers cannot be compared with this Python's."""
+    for name in ("cards", "tills"):
+        kit.actorkit("projection", "accept", name, "--database", database)
+
+
 async def check_tables(tables, token, cards, reserved):
     async def rows(table, *names):
         await tables.caught_up(table, token, deadline_s=kit.PATIENCE_S)
@@ -263,6 +269,7 @@ async def read(store, directory, kept):
         await check_jobs(system, ["cy", "di"])
         await check_sink(system, store, directory)
         await check_pools_after_expiry(system, kept["bookings"])
+        await asyncio.to_thread(accept_tables, kit.database_of(store, directory))
         async with kit.tables_of(system, store, directory) as tables:
             await check_tables(tables, kept["token"], cards, {"hall": 8 + 64 + 256, "annex": 2, "cellar": 0})
         assert await kit.keyed(system.get(Card, "ann").load, "unused")(1) == 2500

@@ -31,6 +31,7 @@ from examples.capacity_service.domain import PoolIsClosed, ReservationExpired
 from examples.capacity_service.entity import Pool
 
 SETTINGS = SystemSettings(persistence=PersistenceSettings(deadline_default_s=kit.PATIENCE_S))
+REBUILDS_TABLES = "REBUILDS_TABLES" in os.environ
 UNTOUCHED = {
     "ann": 2400,
     "bob": 900,
@@ -294,6 +295,12 @@ async def check_pools_after_expiry(system, bookings):
     await check_reservation(system, "hall~to-confirm", "held", 64)
 
 
+def accept_tables(database):
+    """The tables were written on Python 3.11, whose hashes of the handlers cannot be compared with this Python's."""
+    for name in ("cards", "tills"):
+        kit.actorkit("projection", "accept", name, "--database", database)
+
+
 async def check_tables(tables, token, cards, reserved):
     async def rows(table, *names):
         await tables.caught_up(table, token, deadline_s=kit.PATIENCE_S)
@@ -304,10 +311,10 @@ async def check_tables(tables, token, cards, reserved):
             return sorted(map(tuple, await connection.execute(sa.select(*columns))))
 
     assert await rows(Cards, "card", "cents", "is_original") == [
-        (id, cents, id in UNTOUCHED) for id, cents in sorted(cards.items())
+        (id, cents, id in UNTOUCHED and not REBUILDS_TABLES) for id, cents in sorted(cards.items())
     ]
     assert await rows(Tills, "till", "cents", "is_original") == [
-        (id, summary.cents, id in ("main", "stall")) for id, summary in TILLS.items()
+        (id, summary.cents, id in ("main", "stall") and not REBUILDS_TABLES) for id, summary in TILLS.items()
     ]
     history = await rows(PoolStates, "pool", "version", "reserved")
     assert {pool: units for pool, _, units in history} == reserved
@@ -358,6 +365,8 @@ async def read(store, directory, kept):
         await check_sink(system, store, directory)
         await check_edited_sink(system, store, directory)
         await check_pools_after_expiry(system, kept["bookings"])
+        if not REBUILDS_TABLES:
+            await asyncio.to_thread(accept_tables, kit.database_of(store, directory))
         async with kit.tables_of(system, store, directory) as tables:
             reserved = {"hall": 8 + 64 + 256, "annex": 2, "cellar": 0, "stage": 0, "kiosk": 4}
             await check_tables(tables, kept["token"], cards, reserved)
