@@ -1,16 +1,21 @@
 """Released versions of actorkit and their data, unpacked for tests."""
 
 import atexit
+import fcntl
 import gzip
 import io
 import shutil
 import subprocess
+import sys
 import tarfile
 import tempfile
+import tomllib
 from functools import cache
 from pathlib import Path
 
 import pytest
+
+from tests.support.programs import directory_of
 
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
@@ -67,6 +72,28 @@ def _bytecode_directory(commit):
     directory = tempfile.mkdtemp(prefix=f"actorkit-bytecode-{commit}-")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     return Path(directory)
+
+
+def _project_of(tree):
+    return tomllib.loads((tree / "pyproject.toml").read_text())["project"]
+
+
+def python_for(tree):
+    """Returns an interpreter for the workflows of an unpacked release. Before 0.3.0, they need 3.13 or earlier."""
+    if "Programming Language :: Python :: 3.15" in _project_of(tree)["classifiers"]:
+        return sys.executable
+    directory = directory_of("python-3.13")
+    python, stamp = directory / "bin" / "python", directory / ".installed"
+    with directory.with_name("python-3.13.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not stamp.exists():
+            programs = [sys.executable, "-m", "tests.support.programs"]
+            subprocess.run([*programs, "python", directory, "3.13.*"], cwd=PROJECT, check=True)
+            pip = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet"]
+            needed = _project_of(PROJECT)["dependencies"]
+            subprocess.run([*pip, "--constraint", PROJECT / "requirements.lock", *needed], check=True)
+            stamp.touch()
+    return python
 
 
 def unpack_data(release, directory):

@@ -3,11 +3,10 @@
 import asyncio
 import json
 import shutil
-import sys
 
 import pytest
 
-from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release, with_previous
+from tests.compatibility.history import PREVIOUS_RELEASE, python_for, unpack_release, with_previous
 from tests.docs.pages import PROJECT
 
 pytestmark = pytest.mark.slow
@@ -66,7 +65,7 @@ def released(tmp_path_factory):
 async def keys(release, url, words, program=PROGRAM):
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", program, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
+        python_for(release), "-c", program, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
     )
     try:
         async with asyncio.timeout(120):

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import sys
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +12,7 @@ from actorkit.limits.control import LimitControl
 from actorkit.limits.listing import read_limit
 from actorkit.limits.rules import DECLARED
 from actorkit.schedules.listing import list_schedules
-from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, python_for, unpack_release
 from tests.compatibility.old_programs import opened
 from tests.schedules import released_node
 from tests.schedules.released_node import sched_released, schedules
@@ -26,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 async def old_node(release, url, *names):
     pipe, environment = asyncio.subprocess.PIPE, {**os.environ, "PYTHONPATH": str(release)}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, released_node.__file__, url, *names, stdin=pipe, stdout=pipe, cwd=release, env=environment
+        python_for(release), released_node.__file__, url, *names, stdin=pipe, stdout=pipe, cwd=release, env=environment
     )
     try:
         assert await process.stdout.readline() == b"ready\n"

@@ -3,19 +3,18 @@
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, python_for, unpack_release
 
 pytestmark = pytest.mark.slow
 
 
 def play(release, directory, part, program="two_releases.py"):
     done = subprocess.run(
-        [sys.executable, Path(__file__).with_name(program), f"sqlite:///{directory}/runs.db", part],
+        [python_for(release), Path(__file__).with_name(program), f"sqlite:///{directory}/runs.db", part],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": str(release)},
         capture_output=True,
