@@ -319,6 +319,25 @@ async def test_a_process_without_the_extra_is_told_to_install_it(tmp_path, cold,
             await everything(store)
 
 
+WITHOUT_ZSTD = """
+import sys
+sys.modules["compression.zstd"] = None
+vars(sys.modules.get("compression", sys)).pop("zstd", None)
+import asyncio, actorkit
+
+async def main():
+    async with actorkit.ActorSystem(sys.argv[1]) as system:
+        await system.served()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_node_without_an_archive_runs_on_a_python_that_was_built_without_zstd(tmp_path):
+    subprocess.run([sys.executable, "-c", WITHOUT_ZSTD, f"sqlite:///{tmp_path}/journal.db"], check=True)
+
+
 @pytest.mark.slow
 def test_a_program_without_an_archive_imports_none_of_its_packages():
     program = "import sys, actorkit.cli.main; assert 'obstore' not in sys.modules"

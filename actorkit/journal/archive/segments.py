@@ -13,7 +13,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator, Sequence
-from compression import zstd
 from hashlib import sha256
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -26,7 +25,6 @@ from actorkit.journal.archive.index import Segment, StreamEntry
 from actorkit.journal.records import Recorded
 
 MAGIC: Final = b"actorkit segment 1\n"
-_WITH_CHECKSUM: Final[dict[int, int]] = {zstd.CompressionParameter.checksum_flag: 1}
 _BLOCK_BYTES: Final = 64 << 10
 """The uncompressed size at which a block ends. Recovering one entity decodes a whole block in each of its segments."""
 _LENGTH_BYTES: Final = 4
@@ -105,6 +103,10 @@ def record_bytes(record: Recorded) -> int:
 
 def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, list[StreamEntry], bytes]:
     """Encode consecutive records of one shard. Return the rows for the index, and the file's content."""
+    # Every node imports this module, and Python can be built without zstd.
+    from compression import zstd
+
+    options: dict[int, int] = {zstd.CompressionParameter.checksum_flag: 1}
     streams: dict[str, list[Recorded]] = {}
     for record in records:
         streams.setdefault(record.stream, []).append(record)
@@ -116,7 +118,7 @@ def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, li
         pending_bytes += _count(totals.setdefault(stream.partition("/")[0], TypeTotals()), streams[stream])
         if pending_bytes >= _BLOCK_BYTES or count == len(streams):
             rows = (msgspec.structs.astuple(record) for some in pending for record in some)
-            block = zstd.compress(msgspec.msgpack.encode(list(zip(*rows, strict=True))), options=_WITH_CHECKSUM)
+            block = zstd.compress(msgspec.msgpack.encode(list(zip(*rows, strict=True))), options=options)
             data += len(block).to_bytes(_LENGTH_BYTES)
             place = len(data), len(block), crc32(block)
             entries += (_entry(some, *place) for some in pending)
@@ -183,5 +185,7 @@ def decode_segment(data: bytes) -> list[Recorded]:
 
 def decode_block(block: bytes) -> tuple[list[Recorded], int]:
     """Return the records of a block, and their encoded size. The caller must have checked the block's checksum."""
+    from compression import zstd
+
     encoded = zstd.decompress(block)
     return list(map(Recorded, *_decode_columns(encoded))), len(encoded)
