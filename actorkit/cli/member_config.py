@@ -236,7 +236,7 @@ def _why_unknown(key: Key, known: list[Key]) -> str:
     close = [each for each in names if each.endswith(f".{name}")]
     close = close or difflib.get_close_matches(".".join(key).lower(), names, n=1)
     if close:
-        return f"is unknown. Did you mean {' or '.join(close)}?"
+        return f"is unknown. Did you mean {' or '.join(close)}? If not, remove the key."
     return "is unknown. The keys are the options in the command's --help, and those in docs/reference/settings.md."
 
 

@@ -164,6 +164,7 @@ def test_other_commands_take_the_journal_from_the_file(member):
         ("[[sharding]]\ncalls_max = 1", "sharding", "[sharding]"),
         ('serve = ["gpu"]', "serve", "[worker]"),
         ("check = true", "check", "unknown"),
+        ('operations = "127.0.0.1:0"\noperations_access = "token"', "operations_access", "remove the key"),
         ("leave-delay-s = 1", "leave-delay-s", "Did you mean leave_delay_s?"),
         ('remoting = "127.0.0.1:7"', "remoting", "takes no value"),
         ("shards = 2.5", "shards", "whole number from 1 to 65536"),
