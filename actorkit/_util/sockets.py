@@ -1,4 +1,4 @@
-"""Helpers for TCP sockets: the host to bind, and how long data has waited."""
+"""Helpers for TCP sockets: the host to bind, the end of accepting, and how long data has waited."""
 
 from __future__ import annotations
 
@@ -17,6 +17,19 @@ def host_to_bind(host: str) -> str | None:
     if host in ("", "*"):
         return None
     return host
+
+
+async def stop_accepting(server: asyncio.AbstractServer | None) -> None:
+    """Let a server accept no more connections, and set up those that it has accepted. Await this before ``close``.
+
+    asyncio sets a connection up one turn of the loop after it has accepted it. If the server closes in between, the
+    client stays connected until a garbage collection, which then prints a ``TypeError`` (CPython issue 109564).
+    """
+    loop = asyncio.get_running_loop()
+    if isinstance(server, asyncio.Server) and isinstance(loop, asyncio.SelectorEventLoop):
+        for listening in server.sockets:
+            loop.remove_reader(listening.fileno())
+        await asyncio.sleep(0)
 
 
 def unread_s(transport: asyncio.BaseTransport) -> float:

@@ -21,7 +21,7 @@ from prometheus_client import CONTENT_TYPE_LATEST
 
 from actorkit._base.ids import NodeId
 from actorkit._base.process import end_process
-from actorkit._util.sockets import host_to_bind
+from actorkit._util.sockets import host_to_bind, stop_accepting
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventError
@@ -210,6 +210,14 @@ class OperationsPort:
         return _json({"status": "leaving"})
 
 
+class _Site(web.SockSite):
+    """A site that also closes a connection that arrives just as it stops."""
+
+    async def stop(self) -> None:
+        await stop_accepting(self._server)
+        await super().stop()
+
+
 async def listen_on(runner: web.AppRunner, address: str) -> str:
     """Serves an application at ``host:port``, or on a free port if that one is taken. Returns the address in use."""
     host, port = host_and_port(address)
@@ -221,7 +229,7 @@ async def listen_on(runner: web.AppRunner, address: str) -> str:
             raise
         sockets = await _listening_sockets(host, 0)
     for each in sockets:
-        await web.SockSite(runner, each).start()
+        await _Site(runner, each).start()
     bound_host, bound_port = runner.addresses[0][:2]
     return f"{bracketed(bound_host)}:{bound_port}"
 

@@ -16,7 +16,7 @@ import aiohttp
 import structlog
 from aiohttp import web
 
-from actorkit._util.sockets import host_to_bind
+from actorkit._util.sockets import host_to_bind, stop_accepting
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConnectionFailed
 from actorkit.remoting.security import host_and_port
@@ -269,7 +269,10 @@ class AiohttpTransport:
             link.close()
         await asyncio.gather(*(link.closed() for link in links))
         if self._listener is not None and self._server is not None:
+            await stop_accepting(self._listener)
             self._listener.close()
+            # Otherwise a client that has sent no request yet would delay the stop.
+            self._server.pre_shutdown()
             await self._server.shutdown(_CLOSE_S)
         await self._tasks.wait()
         if self._session is not None:
