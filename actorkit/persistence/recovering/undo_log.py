@@ -44,6 +44,8 @@ _MODEL_SLOTS: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra_
 _HARMLESS: Final = frozenset(
     map(id, (len, isinstance, super, int, float, str, bool, abs, round, range, type, getattr, globals))
 )
+_HARMLESS_WITHOUT_CALLBACKS: Final = frozenset(map(id, (min, max, sum, sorted, any, all)))
+"""The most common of the functions that ``_only_reads`` accepts."""
 _USING_FRAMES: Final = frozenset(map(id, (locals, vars, dir, eval, exec)))
 """These see their caller's variables, so nothing may stand between them and the user's code."""
 _USING_CALLBACKS: Final = frozenset(map(id, (map, filter, reduce)))
@@ -221,6 +223,8 @@ class UndoLog:
             target.append(value)
 
     def _call_library(self, function: Any, /, *given: Any, **named: Any) -> Any:
+        if id(function) in _HARMLESS_WITHOUT_CALLBACKS and not named and not any(map(callable, given)):
+            return function(*given)
         args = list(given)
         name = getattr(function, "__name__", "")
         target = _receiver(function)
