@@ -263,7 +263,7 @@ def adjust(
     closes_at = state.closes_at if wanted.closes_at is UNSET else wanted.closes_at
     if closed is False and _has_passed(closes_at, now):
         if wanted.closes_at is not UNSET:
-            raise InvalidChange("closes_at has passed, but closed is false: give a later time, or leave one out")
+            raise InvalidChange("closes_at has passed, but closed is false: give a later time, or leave closes_at out")
         event = change(state, replace(wanted, closes_at=None))
     # The outcome must not depend on whether the reminder for the earlier time has run yet.
     if closed is None and now is not None and (_has_passed(closes_at, now) or is_closed(state, now)):

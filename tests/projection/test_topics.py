@@ -100,6 +100,21 @@ async def test_a_model_is_published_with_its_masks_and_aliases(system):
     assert (await message_of(system, Payments("unused"))).value == SHOWN
 
 
+class Signed(Payment):
+    signature: bytes
+
+
+async def test_the_bytes_of_a_model_are_published_as_text(system):
+    signed = Signed(card_number=CARD, signature=b"ab")
+    assert b'"signature":"ab"' in (await message_of(system, publishing(signed))).value
+
+
+async def test_a_dumped_model_has_base64_and_keeps_its_masks(system):
+    dumped = Signed(card_number=CARD, signature=b"\xff\x00\x9c").model_dump()
+    message = await message_of(system, publishing(dumped))
+    assert message.value == b'{"card_number":"****9999","signature":"/wCc","length":16}'
+
+
 async def test_a_model_keeps_its_masks_inside_other_values(system):
     data = {"recent": Envelope(deque([Payment(card_number=CARD)]))}
     assert (await message_of(system, publishing(data))).value == b'{"recent":{"content":[%b]}}' % SHOWN
