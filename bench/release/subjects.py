@@ -103,7 +103,9 @@ class Service(Subject):
 
     async def _start_node(self) -> None:
         port = free_port()
-        command = ["-m", "examples.capacity_service", "node", "--name", f"n{port}", "--journal", self._journal]
+        # Names decide the placement, and so how many orders cross nodes. Both trees need the same ones.
+        name = f"node-{len(self._backends) + 1}"
+        command = ["-m", "examples.capacity_service", "node", "--name", name, "--journal", self._journal]
         command += ["--http", f"127.0.0.1:{port}", "--operations", "127.0.0.1:0"]
         with LOG.open("ab") as log:
             await self._spawn(*command, stdout=log, stderr=log)
