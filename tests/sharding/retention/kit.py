@@ -93,9 +93,10 @@ async def stable_contents(store):
     return await until(if_unchanged, "the journal stops changing")
 
 
-async def faults_of(store):
+async def faults_of(store, *, keys_window_us=None):
     """What `actorkit journal verify` and the simulator's audit find."""
-    return (await survey(store, lambda *_: None)).faults + audit_journal(await stable_contents(store))
+    faults = (await survey(store, lambda *_: None)).faults
+    return faults + audit_journal(await stable_contents(store), keys_window_us=keys_window_us)
 
 
 async def size_of(store):

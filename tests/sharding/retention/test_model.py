@@ -38,6 +38,8 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
+KEYS_WINDOW_US = KEYS_HOURS * 3600 * 10**6
+"""The audit cannot see whether a key's record was archived. The model checks the keys beyond the window."""
 
 ids = st.sampled_from("ab")
 deaths = st.none() | st.tuples(st.integers(0, 3), st.booleans())
@@ -56,6 +58,8 @@ class Model:
     reminders: set = field(default_factory=set)
     replies: dict = field(default_factory=dict)
     """The reply and the hour, by notebook and idempotency key."""
+    archivable: set = field(default_factory=set)
+    """The keys whose records the archiver was allowed to take out of the database. All others must still count."""
     errands: dict = field(default_factory=dict)
     """The result and the hour of its end, by id."""
     ticks: int = 0
@@ -87,11 +91,15 @@ class Machine(RuleBasedStateMachine):
     @rule(id=ids, key=st.sampled_from(["k", "l"]), times=st.sampled_from([1, 6]), death=deaths)
     def note_or_retry(self, id, key, times, death):
         key = f"{key}{times}"
-        reply, hour = self.model.replies.get((id, key), (0, -KEYS_HOURS))
-        if self.hour - hour >= KEYS_HOURS:
+        answer = self.command(id, "note", key, times, death=death, key=key)
+        is_new = (id, key) not in self.model.replies
+        if (id, key) in self.model.archivable:
+            is_new = self.surely(lambda system: system.get(Notebook, id).read()) != self.model.texts(id)
+        if is_new:
             reply = [self.model.note(id, key) for _ in range(times)][-1]
             self.model.replies[id, key] = reply, self.hour
-        assert self.command(id, "note", key, times, death=death, key=key) == reply
+            self.model.archivable.discard((id, key))
+        assert answer == self.model.replies[id, key][0]
 
     @rule(id=ids, name=st.sampled_from("xy"), death=deaths)
     def remind(self, id, name, death):
@@ -147,6 +155,9 @@ class Machine(RuleBasedStateMachine):
         }
         options["to"].mkdir(exist_ok=True)
         self.surely(lambda system: archive_journal(system.store, **options), death)
+        for key, (_, hour) in self.model.replies.items():
+            if self.hour - hour >= KEYS_HOURS:
+                self.model.archivable.add(key)
 
     def skip(self, hours):
         self.hour += hours
@@ -203,7 +214,7 @@ class Machine(RuleBasedStateMachine):
             assert (await system.get(errand, id).status()).phase == ("done" if id in model.errands else "")
         assert {run.id async for run in system.runs(errand)} == set(model.errands)
         assert await reminders_of(system.store) == sorted(model.reminders)
-        assert await faults_of(system.store) == []
+        assert await faults_of(system.store, keys_window_us=KEYS_WINDOW_US) == []
 
     async def check_history(self, store):
         for id, versions in self.model.versions.items():
@@ -221,7 +232,7 @@ class Machine(RuleBasedStateMachine):
         try:
             assert await copy_journal(source, copy, in_use=False, progress=lambda *_: None)
             assert (await read_contents(copy)).logs == (await read_contents(source)).logs
-            assert await faults_of(copy) == []
+            assert await faults_of(copy, keys_window_us=KEYS_WINDOW_US) == []
             await self.check_history(copy)
             assert [record async for record in lost_records(source, source)] == []
         finally:
@@ -284,6 +295,18 @@ def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
         for name, *arguments in steps:
             getattr(machine, name)(*arguments)
             machine.agrees_with_the_model()
+    finally:
+        machine.teardown()
+
+
+@pytest.mark.parametrize("engine", ["sqlite"])
+def test_a_key_outlasts_its_window_and_a_sweep(server):
+    machine = Machine(server)
+    try:
+        machine.note_or_retry("a", "k", 1, None)
+        machine.wait_and_sweep(30, None)
+        machine.note_or_retry("a", "k", 1, None)
+        assert machine.model.texts("a") == ["k1"]
     finally:
         machine.teardown()
 
