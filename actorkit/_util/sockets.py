@@ -6,6 +6,7 @@ import asyncio
 import socket
 import struct
 import sys
+from collections.abc import Iterable
 from typing import Final
 
 _LAST_DATA_RECEIVED_MS: Final = struct.Struct("=52xI")
@@ -19,15 +20,15 @@ def host_to_bind(host: str) -> str | None:
     return host
 
 
-async def stop_accepting(server: asyncio.AbstractServer | None) -> None:
-    """Let a server accept no more connections, and set up those that it has accepted. Await this before ``close``.
+async def stop_accepting(sockets: Iterable[socket.socket]) -> None:
+    """Accept no more connections on a server's sockets, and set up the accepted ones. Await this before closing it.
 
     asyncio sets a connection up one turn of the loop after it has accepted it. If the server closes in between, the
     client stays connected until a garbage collection, which then prints a ``TypeError`` (CPython issue 109564).
     """
     loop = asyncio.get_running_loop()
-    if isinstance(server, asyncio.Server) and isinstance(loop, asyncio.SelectorEventLoop):
-        for listening in server.sockets:
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        for listening in sockets:
             loop.remove_reader(listening.fileno())
         await asyncio.sleep(0)
 

@@ -19,6 +19,7 @@ from actorkit._node.built_in import JOB_TYPES
 from actorkit._node.system import ActorSystem
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
+from actorkit._util.sockets import stop_accepting
 from actorkit._util.terminal import printable
 from actorkit.cli.config import current_config
 from actorkit.cli.config_options import TidyOption
@@ -103,9 +104,10 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
             for number in (signal.SIGINT, signal.SIGTERM):
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
             try:
-                guard.address = await listen_on(runner, listen)
+                guard.address, sockets = await listen_on(runner, listen)
             except OSError as error:
                 raise click.ClickException(f"Cannot listen on {listen}: {error}. Change --listen.") from error
+            opened.push_async_callback(stop_accepting, sockets)
             click.echo(f"The console is at http://{guard.address}/console. Stop it with Ctrl-C.")
             guard.print_link("the console")
             await stopped.wait()

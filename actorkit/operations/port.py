@@ -105,13 +105,14 @@ class OperationsPort:
         if console is not None:
             app.router.add_route("*", CONSOLE + "{page:(/.*)?}", self._console_page)
         self._runner = web.AppRunner(app, access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S)
+        self._sockets: list[socket.socket] = []
 
     async def open(self, address: str) -> str:
         """Listen on ``address``, or on a free port if another worker has taken it, and return the address in use.
 
         Raises ``ConfigurationError`` if the address is invalid, and ``OSError`` if it cannot be bound.
         """
-        self._guard.address = await listen_on(self._runner, address)
+        self._guard.address, self._sockets = await listen_on(self._runner, address)
         _log.info("operations.listening", address=self._guard.address)
         return self._guard.address
 
@@ -123,6 +124,8 @@ class OperationsPort:
 
     async def close(self) -> None:
         self._activity.stop()
+        await stop_accepting(self._sockets)
+        self._sockets = []
         await self._runner.cleanup()
         self._encoders.shutdown(wait=False, cancel_futures=True)
 
@@ -210,16 +213,11 @@ class OperationsPort:
         return _json({"status": "leaving"})
 
 
-class _Site(web.SockSite):
-    """A site that also closes a connection that arrives just as it stops."""
+async def listen_on(runner: web.AppRunner, address: str) -> tuple[str, list[socket.socket]]:
+    """Serves an application at ``host:port``, or on a free port if that one is taken.
 
-    async def stop(self) -> None:
-        await stop_accepting(self._server)
-        await super().stop()
-
-
-async def listen_on(runner: web.AppRunner, address: str) -> str:
-    """Serves an application at ``host:port``, or on a free port if that one is taken. Returns the address in use."""
+    Returns the address in use, and the sockets to pass to ``stop_accepting`` before the runner's cleanup.
+    """
     host, port = host_and_port(address)
     await runner.setup()
     try:
@@ -229,9 +227,9 @@ async def listen_on(runner: web.AppRunner, address: str) -> str:
             raise
         sockets = await _listening_sockets(host, 0)
     for each in sockets:
-        await _Site(runner, each).start()
+        await web.SockSite(runner, each).start()
     bound_host, bound_port = runner.addresses[0][:2]
-    return f"{bracketed(bound_host)}:{bound_port}"
+    return f"{bracketed(bound_host)}:{bound_port}", sockets
 
 
 async def _listening_sockets(host: str, port: int) -> list[socket.socket]:

@@ -269,7 +269,7 @@ class AiohttpTransport:
             link.close()
         await asyncio.gather(*(link.closed() for link in links))
         if self._listener is not None and self._server is not None:
-            await stop_accepting(self._listener)
+            await stop_accepting(self._listener.sockets)
             self._listener.close()
             # Otherwise a client that has sent no request yet would delay the stop.
             self._server.pre_shutdown()

@@ -3,26 +3,30 @@
 import asyncio
 import gc
 import socket
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import uvloop
-from aiohttp import web
 
-from actorkit.operations.port import listen_on
+from actorkit import ActorSystem
+from actorkit.operations.port import OperationsPort
 from actorkit.remoting.security import host_and_port
-from tests.remoting.sockets import SocketNode
+from tests.remoting.sockets import SocketNode, started
 
 
+@asynccontextmanager
 async def remoting_port():
-    remoting = SocketNode("a").remoting
-    await remoting.start()
-    return remoting.address, remoting.stop
+    node = SocketNode("a")
+    async with started(node):
+        yield node.remoting.address
 
 
+@asynccontextmanager
 async def operations_port():
-    runner = web.AppRunner(web.Application(), shutdown_timeout=0.01)
-    return await listen_on(runner, "127.0.0.1:0"), runner.cleanup
+    async with ActorSystem("memory://", shards=1) as system:
+        port = OperationsPort(system)
+        yield await port.open("127.0.0.1:0")
+        await port.close()
 
 
 @pytest.fixture
@@ -41,11 +45,10 @@ def test_a_connection_that_arrives_during_the_stop_is_closed(open_port, loop_typ
     """A loop takes several turns to accept a connection. The port closes after each number of them."""
 
     async def connect_and_stop(client):
-        address, close_port = await open_port()
-        client.connect(host_and_port(address))
-        for _ in range(turns):
-            await asyncio.sleep(0)
-        await close_port()
+        async with open_port() as address:
+            client.connect(host_and_port(address))
+            for _ in range(turns):
+                await asyncio.sleep(0)
 
     with socket.socket() as client, asyncio.Runner(loop_factory=loop_type) as runner:
         client.settimeout(10)
