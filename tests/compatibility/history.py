@@ -30,6 +30,7 @@ COMMITS = {
     "0.7.0": "a7123dc0",
     "0.8.0": "f4e2c84c",
     "0.9.0": "d90a82e0",
+    "0.10.0": "e2164806",
 }
 """The commit of each release."""
 PREVIOUS_RELEASE = list(COMMITS)[-1]

@@ -175,6 +175,8 @@ def record_of(version):
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["release_0_5"])
     if version == "0.9.0":
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["convoys"], SUPPORTED["release_0_5"])
+    if version == "0.10.0":
+        supports = tuple(SUPPORTED[each] for each in ("compact_transactions", "convoys", "release_0_5", "release_0_10"))
     fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=supports))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))
 

@@ -20,6 +20,7 @@ REVISION_DIGESTS = [
     "b8c650562b3e",
     "f06a3d43d7f6",
     "c9de89c4a30c",
+    "49c3a1c9127f",
 ]
 
 
