@@ -3,8 +3,6 @@
 It is outside the package, so that Alembic starts without importing actorkit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from importlib import import_module
 from types import ModuleType

@@ -18,8 +18,6 @@ ones. Give every new branch such a test. In a compiled module:
 - Patches have no effect. Mark a test that needs one ``@pytest.mark.pure``.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -7,8 +7,6 @@ A test may skip itself if the platform cannot run it ("platform: ...") or if the
 behaviour ("not durable"). Any other reason, such as a missing server or browser, fails the build.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from itertools import pairwise, takewhile

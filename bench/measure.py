@@ -1,7 +1,5 @@
 """What the benchmarks share: measuring in turns, the shape of a result, a directory on a real disk."""
 
-from __future__ import annotations
-
 import gc
 import importlib
 import logging

@@ -1,7 +1,5 @@
 """The actors that are measured."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from actorkit import Event, PersistentActor, State, applies, command, field, query

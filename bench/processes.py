@@ -1,7 +1,5 @@
 """Nodes in processes of their own, which do what they are told by lines of JSON, and answer each with one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ A supervisor process gives each child its share of every period, and stops the c
 excess is paid from the next periods. The supervisor continues all children when it ends, also if its parent is killed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

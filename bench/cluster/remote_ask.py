@@ -6,8 +6,6 @@ a time the floor is a message that comes back. This measures remoting itself: th
 asks are matched with answers here; regions and entities come on top.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

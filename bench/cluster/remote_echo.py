@@ -1,7 +1,5 @@
 """The other process of ``remote_ask``: answers asks through remoting, and through bare WebSockets beside it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -6,8 +6,6 @@ are measured against the same to the entities of the callers' own node; one quer
 comes back over a bare WebSocket between the same two processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

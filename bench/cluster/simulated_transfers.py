@@ -4,8 +4,6 @@ Clusters of more nodes than this machine has cores, in the simulation. It knows 
 appends for a transfer, and how many more the busiest node has than the average one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

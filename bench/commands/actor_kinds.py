@@ -4,8 +4,6 @@
 measures a command with the removal of its state: with few and many ids, and without and with idempotency keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sqlite3

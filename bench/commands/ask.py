@@ -5,8 +5,6 @@ deadline, no supervision, no context; the runtime has all of them. Both are meas
 their ratio says something on a shared machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import statistics

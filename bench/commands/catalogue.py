@@ -8,8 +8,6 @@ The unit is one command, its published value, and one query. The time is that of
 process. ``python -m bench.commands.catalogue large_table money_object`` measures only the named programs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

@@ -4,8 +4,6 @@ The floor stores the very rows that the entities have just written, in a file wi
 that commits in groups, with a future for each row.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Commands on SQLite under ``asyncio.run`` with ``tune_gc``, against Python's default thresholds."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -9,8 +9,6 @@ Another case restarts an entity that has a million keys, half of them archived, 
 ``python -m bench.commands.keys sqlite 1`` measures one case. For the last one, pass ``load`` instead of ``1``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

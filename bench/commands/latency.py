@@ -3,8 +3,6 @@
 The floor is one transaction that stores the same row, in a thread. Both wait for one sync of the disk.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import time

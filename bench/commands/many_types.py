@@ -4,8 +4,6 @@ Once the node is ready, it runs each command, aborts a transaction, makes a snap
 checkpoints. A turn's time is the CPU time of the loop's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -1,7 +1,5 @@
 """What do durable messages cost, deliveries included, against commands that send none?"""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

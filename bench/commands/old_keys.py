@@ -7,8 +7,6 @@ but not PostgreSQL's server. Each is measured after a restart, and again once th
 UUIDv7, are neighbours in the database's index. ``random`` ones are not, so each commit writes more of its pages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Commands per second with a Pydantic argument and event, against the same fields in a msgspec struct."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """What do reminders cost that are not due yet, and how late are they when many are due at once?"""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -10,8 +10,6 @@ Another case wakes 10,000 entities that have snapshots, and reports the node's C
 such as ``sqlite 100000``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Payments to one shop that read one price list, and callers that count up one counter, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -4,8 +4,6 @@ The tables are those of a journal of ours, the pragmas and the number of pages b
 epochs, checks no sequence and knows no actor: it only stores rows, and the new heads of the shards that they are in.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import queue

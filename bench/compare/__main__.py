@@ -6,8 +6,6 @@
 ``transfers.py`` measures the ways to move money between accounts. ``tables.py`` and ``page.py`` render the results.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

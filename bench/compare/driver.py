@@ -1,7 +1,5 @@
 """Plays a schedule over a link, and remembers which requests the program acknowledged."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

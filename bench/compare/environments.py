@@ -4,8 +4,6 @@ Every Python program runs on the same interpreter, conda-forge's, which is built
 actorkit's dependencies but never actorkit, which is imported from the working tree. Only ``compiled`` has a wheel.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -4,8 +4,6 @@ Sending never blocks. Requests wait in the link while the program is down or bus
 A request that was on a broken connection fails, and is not sent again.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -1,7 +1,5 @@
 """Describes the machine and the source tree that a measurement ran on."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """Measures the peers, each against the actorkit program of its group."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict

@@ -3,8 +3,6 @@
 Each part can be measured again on its own, so the tables of one page can be of different releases and machines.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from pathlib import Path

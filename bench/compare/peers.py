@@ -1,7 +1,5 @@
 """The peers: how each is installed and started. ``docs/benchmarks.md`` says how their setups differ."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from os import pathsep

@@ -1,7 +1,5 @@
 """The loads, sizes and durations with which each peer is measured."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from bench.compare.peers import Peer

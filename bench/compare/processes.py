@@ -1,7 +1,5 @@
 """The processes of a measurement: PostgreSQL and the peers' programs, all on loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

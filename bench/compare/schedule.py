@@ -4,8 +4,6 @@ A request's latency counts from the time at which it was due, however late it wa
 shows in every request that was due during the stall (no coordinated omission).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A running program under measurement: its throughput, its recovery from ``kill -9``, and what it has stored."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

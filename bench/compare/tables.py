@@ -1,7 +1,5 @@
 """Turns the results into Markdown tables. Every figure comes from the results, and no cell assumes an outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from statistics import median
 from typing import Any

@@ -1,7 +1,5 @@
 """Measures transfers between accounts on one PostgreSQL server: as transactions, as sagas and with row locks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -5,8 +5,6 @@ questions. Over HTTP: 64 kept-alive connections, all 300 pools in each answer, a
 body and answers the same bytes; service and floor in turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

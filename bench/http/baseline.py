@@ -1,7 +1,5 @@
 """The floor under the HTTP service: bare aiohttp handlers, which answer the same JSON and do nothing else."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The orders of ``baskets.py``. The service has a pool with slots for each seller, and SQL a row for each slot."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from datetime import date, timedelta

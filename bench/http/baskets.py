@@ -4,8 +4,6 @@ The servers, the client, the trials of SQL's settings and the CPU times are thos
 ``measure_baskets`` is the part ``baskets`` of ``make compare``.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ The sockets are on one node, and follow an actor on another; both nodes count. T
 encodes each value once and sends it to its sockets in a loop, without protection from a slow reader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -3,8 +3,6 @@
 ``bench/README.md`` has the method. The nodes, the balancer and the kinds of request are those of ``sale``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -5,8 +5,6 @@ Each server is one process with a database of its own, on one PostgreSQL server.
 All run in the comparison's environment for FastAPI, which the first run installs.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 from contextlib import ExitStack

@@ -6,8 +6,6 @@
 Each measurement uses one node, on a temporary PostgreSQL server. CPU times are the node's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -4,8 +4,6 @@ Two nodes on one SQLite file, 64 kept-alive connections, the same pools, all of 
 through the first node and through the second one, which calls the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

@@ -4,8 +4,6 @@
 floor are measured in turns.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 from typing import Any

@@ -7,8 +7,6 @@ killed. At the end every request is sent again, and must get its first answer.
 ``python -m bench.http.keyed_pool PYTHON`` runs the nodes with another interpreter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

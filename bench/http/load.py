@@ -3,8 +3,6 @@
 It parses no more of an answer than it must, so that the server is what is measured. Prints one line of JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -4,8 +4,6 @@
 ``sale_report`` the figures and the picture.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """The HTTP client of ``sale``, and its balancer. It shares the cores with the nodes, so it parses little."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

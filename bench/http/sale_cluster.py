@@ -1,7 +1,5 @@
 """The processes of ``sale``: nodes of the capacity service, and a proxy that makes the database distant."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

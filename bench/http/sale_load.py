@@ -1,7 +1,5 @@
 """The requests of ``sale``, and the record of their answers."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import re

@@ -1,7 +1,5 @@
 """The capacity service with another fingerprint, as after a corrected ``@applies`` method. Its results are the same."""
 
-from __future__ import annotations
-
 import runpy
 
 from examples.capacity_service.domain import Reserved

@@ -1,7 +1,5 @@
 """The pools of ``sale``, and the ledger of what each must hold."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta

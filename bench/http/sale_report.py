@@ -3,8 +3,6 @@
 A request or a probe belongs to the phase in which it ended. The requests that outlast the load count for the last one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node whose pools publish no view. It creates the pools of ``sale``, and is the baseline of its cold start."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Servers and the load generator as processes of their own."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The comparison's stocks behind ``POST /stock/{id}/reserve``: ``stock_server generated|by-hand PORT DATABASE``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@
 of a request, and its baseline: what the same answer costs through the store's own methods.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """The time and memory of ``actorkit diff`` over a million events, against a tenth of them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

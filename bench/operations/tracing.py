@@ -6,8 +6,6 @@ It compares durable commands on SQLite with tracing at 1 % sampling against the 
 the ratio of the rates, and that of the CPU time, which also holds on a busy machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """A node with callers of its own, which ``bench.postgres.partitions nodes`` starts. Its arguments: URL and name."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

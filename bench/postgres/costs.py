@@ -8,8 +8,6 @@ is not counted. The server has no standby, and its tables and indexes fit in mem
 - Stored: the growth of all tables and indexes. Tables with updates or deletes are compacted before each reading.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

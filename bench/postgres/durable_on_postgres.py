@@ -5,8 +5,6 @@ batches of as many rows as a commit had, one after another, on one connection. F
 transaction of its own. Server and client share the machine.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -4,8 +4,6 @@ One node sends commands with random UUIDs as keys to 1,000 entities. The indexes
 not rebuilt before they are measured. A busy machine does not change the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from uuid import uuid4
 

@@ -4,8 +4,6 @@
 flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -3,8 +3,6 @@
 Two journals share one primary and its synchronous standby, and are measured alternately. All run on one machine.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import actorkit

@@ -6,8 +6,6 @@ outlasts the nodes' leases, as it does with Patroni. The clock starts when ``pg_
 every entity has acknowledged a command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Both figures are CPU time of the event loop's thread, so other processes have little influence. The journal is SQLite.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """A million entities, touched once each: does memory stay flat, and how many come into memory a second?"""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

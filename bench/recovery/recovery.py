@@ -4,8 +4,6 @@ Ours is everything from opening the system's reference to the first answer: taki
 event is missing, decoding, folding. The floor decodes and folds in a plain loop what one SELECT hands it.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import time

@@ -3,8 +3,6 @@
 From the start of its process, with its modules compiled, as after an installation.
 """
 
-from __future__ import annotations
-
 import compileall
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 Both trees keep their processes for the whole run, get the same calls, and take turns at going first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

@@ -3,8 +3,6 @@
 It runs as a script on the actorkit of either tree, so it imports nothing else from this repository.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The measured processes of one tree. All have default settings."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Measures total time against the snapshot interval and the number of actors, for actorkit, Ray and plain Python."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

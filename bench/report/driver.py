@@ -1,7 +1,5 @@
 """The one caller that times every implementation, and verifies its results."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The points of both figures, the published totals, and the loop that measures them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

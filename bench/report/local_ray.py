@@ -1,7 +1,5 @@
 """Starts a private Ray instance that uses only the loopback interface."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 import os

@@ -3,8 +3,6 @@
 # Matplotlib leaves its keyword arguments untyped.
 # pyright: reportUnknownMemberType=false
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

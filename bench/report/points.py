@@ -1,7 +1,5 @@
 """Reads the points of a result file, for the tables and the plots."""
 
-from __future__ import annotations
-
 import statistics
 from typing import Any, Final, TypeAlias
 

@@ -1,7 +1,5 @@
 """Renders a result file of ``python -m bench.report`` for ``README.md`` beside this file. It does not need Ray."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

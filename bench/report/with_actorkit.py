@@ -1,7 +1,5 @@
 """The examples' own entities on a SQLite journal. Only the snapshot interval differs from the default settings."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Event sourcing without a framework: the examples' rules and a SQLite log. Ray's actors use the same class."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator

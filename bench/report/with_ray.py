@@ -1,7 +1,5 @@
 """One Ray actor per entity, each with its own SQLite log, since Ray does not store an actor's state."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """The requests of both figures, with the replies and states that every implementation must produce. No I/O."""
 
-from __future__ import annotations
-
 import copy
 import random
 import sys

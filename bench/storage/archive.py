@@ -4,8 +4,6 @@ The journal has 100 events for each entity, in random order. The archiver is a p
 Run ``python -m bench.storage.archive --events 1000000 --only size`` for the size of a million events.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

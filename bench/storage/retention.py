@@ -3,8 +3,6 @@
 ``python -m bench.storage.retention --runs 200`` measures a smaller day.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import time

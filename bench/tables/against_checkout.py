@@ -5,8 +5,6 @@
 Each tree has one process, which writes its own SQLite journal. The rebuilds are interleaved, each into a new database.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Events per second of an ordered projection's rebuild, against an unordered one."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ tenth on, and compared with what it took. *Memory* is compared from a third on, 
 one core and the rebuild another; it is held up and let go in turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -6,8 +6,6 @@ upserts each entity's sum once into each of five tables, with asyncpg's ``execut
 *Rebuild*: a ``Projection`` whose handler takes lists is built from the journal. The baseline is its statement alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -7,8 +7,6 @@ The floor upserts a row for each event by SQLAlchemy, as many in a transaction, 
 all in one process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

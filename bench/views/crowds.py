@@ -3,8 +3,6 @@
 All times are CPU time of the event loop's thread. The streams' clients run in another process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """The CPU time of 1,000 idle followers of entities on another node, against the same two nodes without followers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

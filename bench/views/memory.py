@@ -7,8 +7,6 @@ Each measurement is a new process. Memory is the growth of its resident set, so 
 the whole document of each shard, as in a join. A node that is alone stores each value as its entity's owner does.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

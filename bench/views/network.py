@@ -4,8 +4,6 @@ Messages are written and read as between processes, and travel over links that m
 asked: who owns which shard, and that its log is long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections.abc import Callable, Mapping, Sequence

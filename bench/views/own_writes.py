@@ -6,8 +6,6 @@ read has a token. In a second phase, a random node is killed and restarted again
     python -m bench.views.own_writes [SECONDS [POSTGRESQL_URL]]
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

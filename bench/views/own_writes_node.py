@@ -1,7 +1,5 @@
 """A node of ``own_writes``: writes in a ``writes()`` block, and reads its view with or without a token."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

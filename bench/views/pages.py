@@ -3,8 +3,6 @@
 The view is filled directly, as replication would fill it. Before each query, one article moves to the top.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

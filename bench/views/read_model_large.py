@@ -6,8 +6,6 @@ There is no floor: the figures are for the page about operations. That loops are
 what they were before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

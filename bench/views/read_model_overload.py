@@ -8,8 +8,6 @@ nodes show the same, and how soon single changes are seen then, against before.
 ``python -m bench.views.read_model_overload 60`` for the whole minute; less by default.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

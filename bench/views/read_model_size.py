@@ -5,8 +5,6 @@ other node has heard. ``python -m bench.views.read_model_size 10000000`` makes t
 minutes); the default is enough for every document to have been written anew many times.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -8,8 +8,6 @@ counts as visible when the newer one is.
 The cost: processor time of each node's process at 1,000 changes/s, with replication and without it in turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

@@ -1,7 +1,5 @@
 """A node of ``replication``: changes pools that it owns at a given rate, and notes what it commits and sees."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -6,8 +6,6 @@
 Each measurement is a new process, and the trees are interleaved. ``scaling_loads`` has the loads.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ All nodes share that process and a virtual clock, so a load is the same on any m
 A write is a reservation in a pool of the capacity service, whose view has eight fields and four indexes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """The entity of the read model's benchmarks: a pool that publishes what it has left."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from actorkit import Event, PersistentActor, State, applies, command, published

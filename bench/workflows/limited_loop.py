@@ -3,8 +3,6 @@
 ``python -m bench.workflows.limited_loop`` runs on virtual time, with the journal in memory.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -3,8 +3,6 @@
 ``python -m bench.workflows.limits --size 1000`` runs it with fewer waiting runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -5,8 +5,6 @@ five seconds apart here, and the first three are measured.
 ``python -m bench.workflows.schedules --size 600`` runs it with fewer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

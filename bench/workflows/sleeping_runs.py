@@ -3,8 +3,6 @@
 They are written by the store, as their histories would have written them, since a million starts take minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How long does a request to a run take, and how long does the command line take to resume 10,000 held runs?"""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import statistics

@@ -1,7 +1,5 @@
 """How much memory do 100,000 runs add that wait for a signal, and what do many parallel steps cost?"""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What do steps of workflows cost, against commands with a key? How long does a run take to be taken up again?"""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

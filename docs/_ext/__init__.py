@@ -4,8 +4,6 @@ A page marks the place with a comment, which plain Markdown viewers hide: ``<!--
 ``<!-- include: ../CHANGELOG.md -->`` for a page that is kept outside docs/.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The API reference: one page for each public module, with the names in its ``__all__``."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import importlib

@@ -1,7 +1,5 @@
 """The command-line reference: every command that is not hidden. click's own layout varies between its versions."""
 
-from __future__ import annotations
-
 import inspect
 from collections import Counter
 from collections.abc import Iterator

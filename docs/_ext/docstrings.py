@@ -1,7 +1,5 @@
 """Converts a docstring, which is reStructuredText with ``Args:`` and other sections, to Markdown."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

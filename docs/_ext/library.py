@@ -1,7 +1,5 @@
 """Finds the library's modules, and formats their texts as Markdown."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect

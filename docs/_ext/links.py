@@ -1,7 +1,5 @@
 """Makes links that leave docs/ work on the site as they do in the repository."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re

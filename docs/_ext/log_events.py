@@ -1,7 +1,5 @@
 """The log events that an alert or a guide names. log_events.toml lists them; the source gives levels and fields."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

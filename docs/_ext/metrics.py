@@ -1,7 +1,5 @@
 """The metrics reference: the metrics of a running node, and those that modules add to Prometheus' default registry."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

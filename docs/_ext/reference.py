@@ -1,7 +1,5 @@
 """Writes the generated pages of docs/reference. ``make reference`` runs it, and ``make check`` adds ``--check``."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The settings reference: the settings that a guide names with their docstrings, and the others in one line each."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import inspect

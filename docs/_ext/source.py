@@ -1,7 +1,5 @@
 """Finds definitions in the library's source text. Unlike ``inspect``, that gives the same on every Python version."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import itertools

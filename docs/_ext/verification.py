@@ -1,7 +1,5 @@
 """The tables of the page on guarantees, from the marker ``verifies`` on tests."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

@@ -1,7 +1,5 @@
 """``python -m examples.bank`` books random transactions, then prints past balances and a what-if."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import suppress
 from typing import Final

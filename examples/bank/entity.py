@@ -1,7 +1,5 @@
 """The bank as an entity, and two ways to read its past."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 

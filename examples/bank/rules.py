@@ -1,7 +1,5 @@
 """The bank's events, state and decisions. They do no I/O, so they also run without an actor system."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """Generates the customers' requests."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

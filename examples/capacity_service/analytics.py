@@ -4,8 +4,6 @@ A projection applies each event to the table once. A day's file is written from 
 has more rows. So the export can be stopped and repeated at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import glob
 import os

@@ -1,7 +1,5 @@
 """The bodies of 200 answers. The entity replies with most of them, so that they go to the client as they are."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from typing import Annotated, Final, Literal

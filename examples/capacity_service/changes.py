@@ -12,8 +12,6 @@ a move that was not executed leaves its key free.
 share their keys, so that a key with another body is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from hashlib import sha256

@@ -7,8 +7,6 @@ A pool has either one capacity or *slots*, such as the nights of a hotel, each w
 takes its quantity in each of its slots. In a pool without slots, its slots are the empty tuple.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any, Final
 

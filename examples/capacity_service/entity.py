@@ -1,7 +1,5 @@
 """The pool as an entity. Each command asks ``domain`` for a decision, emits the event, and builds the reply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import ClassVar, Final

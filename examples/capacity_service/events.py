@@ -1,7 +1,5 @@
 """The events of a pool. They are stored for ever, so a field that comes later is optional."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from msgspec import UNSET, UnsetType, field

@@ -1,7 +1,5 @@
 """Answers or finishes a move that release 0.5.0 has stored under an idempotency key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

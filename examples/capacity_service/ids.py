@@ -5,8 +5,6 @@ an id is enough to find its pool, without a lookup table. Parts that the service
 and so never meet a part that a client has chosen.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ The journal has that order already. So a page reads the next grants from the poo
 request, and asks the pool for their present state.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The option types that the command lines of the node and of the replay share."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -7,8 +7,6 @@ pool's slots would exceed the 64 KiB of a published value.
 For ``n`` slots, the bytes have ``n`` keys, then ``n`` capacities, and then ``n`` numbers of remaining units.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection
 from typing import Final

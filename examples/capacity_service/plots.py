@@ -3,8 +3,6 @@
 It starts a node on an empty journal, replays all bookings, and writes its history; that takes some minutes.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -5,8 +5,6 @@ only on events, so they carry the time before which such reservations are forgot
 reservation is remembered beyond that time, because the booking goes on.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final, Literal
 

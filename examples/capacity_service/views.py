@@ -3,8 +3,6 @@
 The view's indexes find pools by region, time and labels. Capacity and slots are then checked for each pool.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """``python -m examples.night_audit`` books one real week of a resort hotel, audits it, and serves the console."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import os

@@ -1,7 +1,5 @@
 """A hotel that sells rooms by the night. It has one planted bug: docs/how-to/find-a-bug.md finds it in the console."""
 
-from __future__ import annotations
-
 from datetime import date, timedelta
 
 from actorkit import Event, PersistentActor, Run, State, applies, command, field, query, workflow

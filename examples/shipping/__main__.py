@@ -1,7 +1,5 @@
 """``python -m examples.shipping`` replays real flights as voyages, then follows a container through the merged log."""
 
-from __future__ import annotations
-
 import tempfile
 
 import actorkit

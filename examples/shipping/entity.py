@@ -1,7 +1,5 @@
 """A ship as an entity, and a reader of its stream."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from actorkit import ActorSystem, Deleted, PersistentActor, command, query

@@ -3,8 +3,6 @@
 Every event carries a Lamport clock, which is larger than the clock of each event that caused it.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat

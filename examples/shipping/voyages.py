@@ -1,7 +1,5 @@
 """Reads the sample of flights as voyages, and sends them to the ships."""
 
-from __future__ import annotations
-
 import csv
 from collections import deque
 from collections.abc import Sequence

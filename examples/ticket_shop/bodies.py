@@ -1,7 +1,5 @@
 """Checks request bodies before FastAPI parses them."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What the shop sells, and how: a seat decides who has it, and a purchase makes tickets of several, or of none."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from datetime import timedelta

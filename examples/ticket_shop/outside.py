@@ -3,8 +3,6 @@
 Like real ones they remember the key of what they have done, so that who asks twice gets it once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

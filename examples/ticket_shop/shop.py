@@ -1,7 +1,5 @@
 """The shop over HTTP: a FastAPI application with an actor system in its lifespan."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator

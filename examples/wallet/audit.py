@@ -11,8 +11,6 @@ In one database those positions are a consistent cut. Partitions report theirs a
 an effect without its cause. The next reading has the cause, so money counts as missing only after that one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 Money is whole cents. It is in a wallet, or on its way in a transfer, and nowhere else: ``audit`` proves it.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, TypeAlias
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, Run, State, applies, command, field, query, workflow

@@ -4,8 +4,6 @@ Whoever asks for a transfer is told its end as the answer to that request. The `
 request again is the same transfer, and waits for its end, too. ``/transactions`` moves money without a workflow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A loop on virtual time: waiting costs nothing; waiting for ever and unhandled exceptions fail the test."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping

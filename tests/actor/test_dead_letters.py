@@ -1,7 +1,5 @@
 """Dead letters: counted by reason, the newest kept, told to subscribers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

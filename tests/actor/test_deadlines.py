@@ -1,7 +1,5 @@
 """Deadlines expire in time, once, and hold no more than what is in flight."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

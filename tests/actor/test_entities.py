@@ -1,7 +1,5 @@
 """Entities cannot ask plain actors: the message would leave before what they decide is durable."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Whatever happens to actors, by seed: every ask ends in time, and none of its outcomes lies."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any, NamedTuple

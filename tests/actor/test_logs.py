@@ -1,7 +1,5 @@
 """Every line of a turn says whose turn it was."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """Bounded mailboxes and back-pressure."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

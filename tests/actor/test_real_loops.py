@@ -1,7 +1,5 @@
 """The same on loops with a real clock: asyncio's own and uvloop (see ``conftest``)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

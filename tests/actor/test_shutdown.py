@@ -1,7 +1,5 @@
 """Stopping: order, deadline, cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

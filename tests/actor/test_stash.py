@@ -1,7 +1,5 @@
 """Stash: putting messages aside, with their asks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

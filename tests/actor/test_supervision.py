@@ -1,7 +1,5 @@
 """Supervision: the decision (pure), and each directive in a running tree."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, ClassVar
 

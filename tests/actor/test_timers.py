@@ -1,7 +1,5 @@
 """Timers: keyed by name, replaced, cancelled for good, and over with their actor."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One message at a time, in order; plain handlers inline, async ones in a task; how an ask ends."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 from typing import Any

@@ -1,7 +1,5 @@
 """Death watch."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

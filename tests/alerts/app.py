@@ -1,7 +1,5 @@
 """An application that fails on demand."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from actorkit import (

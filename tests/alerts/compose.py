@@ -1,7 +1,5 @@
 """The nodes of the Compose file, and ways to run and query their processes."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import contextmanager, suppress
 

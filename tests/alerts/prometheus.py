@@ -1,7 +1,5 @@
 """Records scrapes on a time line, and has promtool evaluate the shipped rules on them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The files in deploy/, as far as that is possible without containers: their commands run here."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

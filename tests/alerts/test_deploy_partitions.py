@@ -1,7 +1,5 @@
 """deploy/partitions without containers: its scripts and commands run here, on four servers on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

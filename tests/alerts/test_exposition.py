@@ -1,7 +1,5 @@
 """`/metrics` is valid for Prometheus under each documented combination of options, and scraping harms nobody."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Alerts that need files, threads or servers. A test awaits each state, and Prometheus sees that state for minutes."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

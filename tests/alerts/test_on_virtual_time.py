@@ -1,7 +1,5 @@
 """Alerts of one node and of a cluster. The nodes run on virtual time, and are scraped every 30 s of it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

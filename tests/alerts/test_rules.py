@@ -1,7 +1,5 @@
 """The rules and the dashboard as a whole."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Free ports for a node of the capacity service."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 

@@ -1,7 +1,5 @@
 """Starts the capacity service's command as a process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

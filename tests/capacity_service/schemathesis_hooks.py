@@ -1,7 +1,5 @@
 """Sends the valid requests that name slots to the pool ``hotel``, because random ids would only get 404."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import schemathesis

@@ -1,7 +1,5 @@
 """A node in this process, and a client that holds every answer against the API's own description."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Mapping

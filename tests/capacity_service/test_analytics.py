@@ -1,7 +1,5 @@
 """The history of the capacity service in a table and in Parquet: each event once, whatever dies."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import random

@@ -1,7 +1,5 @@
 """The calls over real HTTP, each as the table of the contract has it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any

@@ -1,7 +1,5 @@
 """What holds for every call: authentication, methods, sizes, types, errors; and the calls for operating a node."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from contextlib import suppress

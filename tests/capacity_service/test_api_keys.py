@@ -1,7 +1,5 @@
 """Idempotency keys: the same key with the same body acts once and answers the same, through restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

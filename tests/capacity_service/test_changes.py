@@ -1,7 +1,5 @@
 """Availability as a stream of server-sent events, on a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rules of pools and reservations, without a loop: any history of commands against what must hold after each."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Files, bodies and times as editors and client libraries write them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

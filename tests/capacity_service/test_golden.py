@@ -1,7 +1,5 @@
 """Journals of the service: what an earlier program wrote, this one reads, and makes the same pools of."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Holds, changes, restocking, closing and pages, over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Many holds that are overdue at once, as after an outage. A late reminder frees them together."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta

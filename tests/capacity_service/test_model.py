@@ -1,7 +1,5 @@
 """The pool's model and its invariants: held against the domain itself, and against answers that are wrong."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

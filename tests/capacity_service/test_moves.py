@@ -1,7 +1,5 @@
 """A moved booking can be traced from its old id, and a move uses one idempotency key, for its final result only."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The node as a process: its options, how it starts and fails to, how it stops and is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The headers ``Pool-Owner`` and ``Served-By``, and the clients that follow them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

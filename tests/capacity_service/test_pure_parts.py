@@ -1,7 +1,5 @@
 """Ids, times, tokens, requests and questions to the read model: pure functions of their input."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """``reserve-each``, as a client sees it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The description is exact: schemathesis, with all its default checks, finds nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

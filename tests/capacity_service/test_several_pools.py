@@ -1,7 +1,5 @@
 """``reserve-all`` and ``release-all``, as a client sees them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock

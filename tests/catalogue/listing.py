@@ -1,7 +1,5 @@
 """Finds the programs, and reads and applies their edits. It imports none of them."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from dataclasses import dataclass, field

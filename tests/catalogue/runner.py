@@ -6,8 +6,6 @@ Each program has one entity. It gets half of its commands in the first stage and
 events are also applied to a state that came from a snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -12,8 +12,6 @@ fresh     edited   empty
 ========= ======== ==========================
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

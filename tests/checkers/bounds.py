@@ -1,7 +1,5 @@
 """Bounds: do queues keep to their limits? (Promise P9.)"""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

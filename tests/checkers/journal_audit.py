@@ -10,8 +10,6 @@ Which operation a record belongs to is found by its command id or its idempotenc
 by a model only (see ``linearizability``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Small models, histories of them made at random, and a checker that tries every order."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from itertools import permutations
 from random import Random

@@ -4,8 +4,6 @@ What a node showed is taken down as ``Seen``, one by one, whenever somebody look
 restart under the same name it is another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Histories: what is recorded comes back, and what cannot be read is said with its line."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

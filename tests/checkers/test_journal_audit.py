@@ -1,7 +1,5 @@
 """The journal's audit: a real run passes, and each thing that must not be is found."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

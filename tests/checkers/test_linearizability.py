@@ -1,7 +1,5 @@
 """Linearizability: what can be explained is accepted, what cannot is found, and the report shows the contradiction."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Persistent maps: every version stays what it was, and versions with the same content are equal."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

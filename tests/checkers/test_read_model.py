@@ -1,7 +1,5 @@
 """The read model's and the bounds' checkers: what is right passes, and each thing that must not be is found."""
 
-from __future__ import annotations
-
 import re
 
 from actorkit import ActorSystem

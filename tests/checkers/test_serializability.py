@@ -1,7 +1,5 @@
 """Strict serializability: correct histories of transactions pass, and each anomaly is found."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the command line in the process of the test."""
 
-from __future__ import annotations
-
 import asyncio
 
 from click.testing import CliRunner, Result

@@ -1,7 +1,5 @@
 """Runs the ``actorkit`` command as a real process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

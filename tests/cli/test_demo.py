@@ -1,7 +1,5 @@
 """``actorkit demo``, in a clone and from the wheel."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import urllib.request

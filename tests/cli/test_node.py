@@ -1,7 +1,5 @@
 """``actorkit node``, and how the command reacts to signals."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The command line against a running node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

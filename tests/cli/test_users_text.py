@@ -1,7 +1,5 @@
 """What the command line and the console log print of users' ids, reasons and states."""
 
-from __future__ import annotations
-
 import copy
 import io
 import json

@@ -1,7 +1,5 @@
 """For how long a node may take itself for a member: the shell between membership and a store that is slow or away."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Members as users of a system read them, while nodes come and go."""
 
-from __future__ import annotations
-
 import pytest
 
 from actorkit import ActorSystem

@@ -1,7 +1,5 @@
 """Who is a member: nodes that come, die, stand still and do not reach each other, over a store that may be away."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

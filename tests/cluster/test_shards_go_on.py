@@ -1,8 +1,6 @@
 """What becomes of shards when a node dies, leaves or is cut off, or the store is away: whole systems, by virtual
 time."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

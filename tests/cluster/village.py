@@ -4,8 +4,6 @@ Each villager announces itself when its core wants to, which takes the store a r
 moment after two nodes know of each other, unless the road between them is closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 from itertools import count

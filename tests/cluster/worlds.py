@@ -1,7 +1,5 @@
 """Whole systems that form a cluster in a simulated world, for tests of what only all parts together can show."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Prints the cost of each operation beside its budget. Exits with status 1 if one is more than 5 % over."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

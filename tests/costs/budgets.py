@@ -1,7 +1,5 @@
 """Compares costs with their budgets."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

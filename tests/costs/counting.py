@@ -1,7 +1,5 @@
 """Counts the calls, lines, commits, reads and stored bytes of an operation, on virtual time and a journal in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

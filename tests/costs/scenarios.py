@@ -1,7 +1,5 @@
 """The operations that have a budget. Each function performs the operation once; ``number`` differs on each call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime

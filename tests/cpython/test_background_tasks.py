@@ -1,7 +1,5 @@
 """Frameworks await a callback only if it has a mark, which differs between Python versions."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

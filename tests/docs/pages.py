@@ -1,7 +1,5 @@
 """Reads the pages of the manual and runs their code. docs/contributing/manual.md describes the markup."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The SQLite commands of the backup page work as written, on the journal of the quickstart."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

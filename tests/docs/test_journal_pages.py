@@ -1,7 +1,5 @@
 """The pages on PostgreSQL roles, backups and the SQL inbox work as written."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import subprocess

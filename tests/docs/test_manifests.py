@@ -1,7 +1,5 @@
 """The page on operations, the manifests and the command line tell the same."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

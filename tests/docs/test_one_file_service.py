@@ -1,7 +1,5 @@
 """The one-file service in the capacity service's README works as that page says."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

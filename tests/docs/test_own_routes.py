@@ -1,7 +1,5 @@
 """The guide's starter project works outside the checkout, and loses no request when one of two nodes restarts."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

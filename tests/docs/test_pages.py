@@ -1,7 +1,5 @@
 """The pages of the manual work as written."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

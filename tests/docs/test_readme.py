@@ -1,7 +1,5 @@
 """What the README shows works as it stands there, and the pages in docs/ say what is true."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

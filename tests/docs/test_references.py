@@ -1,7 +1,5 @@
 """The generated references are complete, and the hand-written pages name only things that exist."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import importlib

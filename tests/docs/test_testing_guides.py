@@ -1,7 +1,5 @@
 """The code on the pages about testing passes as a test suite."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The pages on web frameworks and streams: their programs run as they stand there, with several workers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -1,7 +1,5 @@
 """The snapshot writer: what fails is dropped, and what must end the process is not kept to itself."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """``make test`` touches every feature and every guarantee, although most tests run in later tiers."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

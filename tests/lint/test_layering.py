@@ -1,7 +1,5 @@
 """Rules for the source code that ruff and import-linter cannot express."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import re

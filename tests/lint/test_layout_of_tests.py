@@ -1,7 +1,5 @@
 """The layout of the tests."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every exported name exists and is documented."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

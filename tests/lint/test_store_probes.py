@@ -1,7 +1,5 @@
 """Only ``actorkit.journal.parts`` finds out which parts a store has."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An entity, and a cluster of two nodes on SQLite that serves it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Nothing waits for whoever reads a log: a pipe that nobody reads, one that is closed, a disk that is full."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """ActorSystem: starting, stopping, readiness, plain actors beside entities; also on uvloop."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gc

@@ -1,7 +1,5 @@
 """ActorSystem as a node of a cluster: two systems of one process, over real sockets, on one journal."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Sequence

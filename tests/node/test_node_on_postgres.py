@@ -1,7 +1,5 @@
 """Two nodes of a cluster on one journal in PostgreSQL, whose server is killed meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress

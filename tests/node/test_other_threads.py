@@ -1,8 +1,6 @@
 """From other threads and event loops a call works by way of the system's own loop, or is refused before it does
 anything."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """What clients are told of the ways in which a call ends."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

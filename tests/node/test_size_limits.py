@@ -1,7 +1,5 @@
 """Limits: what is too large, or too much at once, is refused where it arises, and the same wherever an entity lives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The operations port over real HTTP: what it shows, to whom, and how it tells a process to end."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Adds a transfer by message to the wallet example, which has only workflows and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Customers and auditors of the wallet on three partitions. They repeat each request until a node answers it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The servers of one partition: a primary and a synchronous standby, which can fail over any number of times."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

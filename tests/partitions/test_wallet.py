@@ -1,7 +1,5 @@
 """The wallet example on node processes and three replicated partitions, while nodes and servers fail."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

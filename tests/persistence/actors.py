@@ -1,7 +1,5 @@
 """A few persistent actors that many tests use."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, published, query

@@ -1,7 +1,5 @@
 """The faults that the randomized tests inject into appends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

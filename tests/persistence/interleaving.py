@@ -1,7 +1,5 @@
 """What the tests of interleavings share: an entity that sends to another, one that uses its argument up, two owners."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What the tests of entities share: virtual time, a journal that does as it is told, a few actors, nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

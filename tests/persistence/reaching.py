@@ -1,7 +1,5 @@
 """An entity that reaches out in every way there is, and what another one has heard of it."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Promise P3: every command acts once, by its idempotency key or by the id that the framework gave it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """``self.context`` offers six members, keeps those of earlier releases working, and makes unique ids."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Crowds, and what is done wrong: found by trying to break the public API."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """An entity computes in the decimal context of its node's start, whoever calls it."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from decimal import ROUND_DOWN, ROUND_HALF_UP, Decimal, Inexact, getcontext, localcontext
 

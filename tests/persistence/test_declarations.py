@@ -1,7 +1,5 @@
 """What a class may declare is checked when it is defined; what was stored once can be read by later programs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from datetime import UTC, date, datetime
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Messages and reminders on their way, where the simulation has once found that they went wrong."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Promises P2 to P5, P10: all short sequences of calls, with each fault, against what a sequential entity would do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import product

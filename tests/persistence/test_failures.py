@@ -1,7 +1,5 @@
 """Handlers that raise, callers that go away, deadlines and full queues. Promises P9, P10."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Promises P3, P4, P5, P10: take-overs, lost appends and repetitions, in the order that once broke them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

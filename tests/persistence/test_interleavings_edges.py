@@ -1,7 +1,5 @@
 """Promises P2, P3, P9, P10: tasks left behind, shared lists, full queues, and programs that have changed meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

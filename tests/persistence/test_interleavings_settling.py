@@ -1,7 +1,5 @@
 """Promises P3, P5, P9, P10: what waits, and in which order it leaves, when the entity has to find out what is true."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ After each fault: every acknowledged command is in the journal exactly once, non
 not executed is not there, the live state equals a fresh recovery, and the entity goes on working.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Lines that a handler writes, and lines about its end, name its entity, its command and its trace."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

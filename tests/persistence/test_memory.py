@@ -1,7 +1,5 @@
 """Promise P9: an entity that leaves memory is freed at once, by counting references alone, however it leaves."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

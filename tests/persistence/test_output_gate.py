@@ -1,7 +1,5 @@
 """Promise P2: what leaves an entity exists only after the events it depends on are durable."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The pure parts of an entity: the gate and signatures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -3,8 +3,6 @@
 Each run prints its seed. ``ACTORKIT_SEEDS=1000`` tries more of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Promise P7: snapshot plus tail gives what all events give; what cannot be used stops its own stream only."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

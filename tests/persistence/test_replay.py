@@ -1,7 +1,5 @@
 """Folding the pages of a replay: every event is checked, and what is wrong is said of the right one."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

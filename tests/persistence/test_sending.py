@@ -1,7 +1,5 @@
 """Promise P14: what a command sends or is reminded of is stored with its events or not at all, and acts once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Promise P7: what a snapshot gives is what the events give, or there is none. That costs a slower recovery at most."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections import defaultdict

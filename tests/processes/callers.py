@@ -1,7 +1,5 @@
 """Clients over HTTP that write down what they ask for and what they are told, and the verdict on all of it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The steps of ``farm``. They record their starts in the current directory, and wait for files in it."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

@@ -5,8 +5,6 @@ and all nodes reach the journal. As long as a majority hear each other, it has t
 the fault is over, so have all. Ends with 1 where that, an answer, or the journal is wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import secrets

@@ -1,7 +1,5 @@
 """Runs a program that tests a cluster, and returns its output."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

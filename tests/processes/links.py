@@ -1,7 +1,5 @@
 """Links between nodes, and what befalls them: cut in both directions or in one, there and gone again by turns."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

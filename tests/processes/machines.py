@@ -6,8 +6,6 @@ way to the database, and the machine of the primary is gone without a word. The 
 primary comes back and takes itself for the only one. Ends with 1 where anything is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

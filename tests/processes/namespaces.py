@@ -14,8 +14,6 @@ All that is needed is done in a network namespace of its own (``inside``), which
 and takes all its processes with it. The network of the machine is not touched.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -8,8 +8,6 @@ fault every shard has to take writes again; how long that took is shown. In the 
 the model of a pool, and against the journal. Ends with 1 where anything is wrong; history and logs are kept then.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

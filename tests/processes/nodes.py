@@ -1,7 +1,5 @@
 """Nodes of the capacity service as processes of this machine, which can be killed, paused and told to leave."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Ports for nodes of this machine."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

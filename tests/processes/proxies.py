@@ -5,8 +5,6 @@ From then on a connection has two ways, each of which may be held up (nothing ar
 its buffers are full), slow, or broken at one end only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -5,8 +5,6 @@ record among the arguments, a field of an event, another form of an event, and a
 stores the changed event as release 1 did; release 3 does not any more, and is the same otherwise.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A cluster of processes whose nodes are replaced under load."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable

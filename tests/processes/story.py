@@ -1,7 +1,5 @@
 """What the tests of processes have in common: load while something happens, and how long until all is served again."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Three nodes on one journal, and what befalls them: faults 30, 31 and 37, with the history and the journal judged."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Three real nodes whose links fail: faults 32 and 33, with the history and the journal judged."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

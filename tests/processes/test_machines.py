@@ -1,7 +1,5 @@
 """Three nodes as on three machines, on PostgreSQL: machines die, links are cut, a standby takes over."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Forming, joining and leaving with real processes: nobody who uses the service notices."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

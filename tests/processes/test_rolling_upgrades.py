@@ -1,7 +1,5 @@
 """Three releases of a program take turns on one journal, node by node and under load: no call fails."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

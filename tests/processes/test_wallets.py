@@ -5,8 +5,6 @@ A long run, in which worse happens to a cluster, too::
     WALLETS_KILLS=200 WALLETS_FAULTS=kill,kill-all,pause,leave pytest tests/processes -k make_money --timeout 7200
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

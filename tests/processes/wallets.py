@@ -4,8 +4,6 @@ Every gift is thanked for, so that messages are sent while others are handled, a
 events in the journal, and is not made good by the wallet's own checks.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

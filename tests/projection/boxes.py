@@ -1,7 +1,5 @@
 """A small entity to project, and queries of the projected tables."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node that writes and projects, to be killed: ``python -m tests.projection.node JOURNAL DATABASE TOLD``."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

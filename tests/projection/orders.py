@@ -1,7 +1,5 @@
 """Orders and bills, with a table and a projection of their events."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection
 

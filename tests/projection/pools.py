@@ -1,7 +1,5 @@
 """An entity for pools, and two versions of its table."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """``actorkit projection run``, ``wait`` and ``verify --every``, as processes beside the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A process dies at each of its statements in turn: whichever was its last, each event counts once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from itertools import count

@@ -1,7 +1,5 @@
 """Nodes that write and project are killed, and their database, and somebody holds its rows: each event counts once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """The page on tables runs as it stands there."""
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """Projections with methods of their own: rows of several entities, streams for others, and whom one tells."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

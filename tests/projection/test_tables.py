@@ -1,7 +1,5 @@
 """Tables that follow from events: each event counts once, and one that cannot be taken holds up nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What goes wrong with one event, one release or one receiver, and what must not come of it."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The verifier finds fault with what is wrong, and with nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 from decimal import Decimal
 

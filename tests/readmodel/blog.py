@@ -1,7 +1,5 @@
 """A view of posts with every kind of index, without a system."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Evaluates a condition of ``find`` without an index."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from actorkit.readmodel.conditions import Range

@@ -1,7 +1,5 @@
 """The shards as one node knows them: which document is the newest one, and what is believed of it."""
 
-from __future__ import annotations
-
 from actorkit.readmodel.reading.value_versions import value_version_of, versioned
 from actorkit.readmodel.replication.catalog import Catalog
 from actorkit.readmodel.replication.documents import NOTHING, Document, Update

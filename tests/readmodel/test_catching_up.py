@@ -1,7 +1,5 @@
 """What nobody will publish here is read from the journal, whenever that is wanted and whatever fails meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from functools import partial

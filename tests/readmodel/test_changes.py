@@ -1,7 +1,5 @@
 """Following a view: each entity's newest value is told in the end, versions never go back, and memory is bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import aclosing

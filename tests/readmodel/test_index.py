@@ -1,7 +1,5 @@
 """What is found by indexes is what looking at all entries finds, whatever has changed before, in the order of ids."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal

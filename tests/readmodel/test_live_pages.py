@@ -1,7 +1,5 @@
 """Live pages, on virtual time. A sleep here takes no real time, and ends only when nothing else can run."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

@@ -1,7 +1,5 @@
 """Promise P6: the merge does not care about order, repetition or ways, and never lowers a stamp."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

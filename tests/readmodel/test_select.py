@@ -1,7 +1,5 @@
 """Ordered pages, counts and sums: plain use, and generated queries against brute force."""
 
-from __future__ import annotations
-
 import enum
 import math
 import re

@@ -1,7 +1,5 @@
 """What travels and what applications read: how one becomes the other."""
 
-from __future__ import annotations
-
 import pytest
 
 from actorkit import PersistentActor, published

@@ -1,7 +1,5 @@
 """The read model of one node: caught up from the journal, then fed by its entities."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """A node in a process of its own, which echoes notes until it is killed. Prints its address once it listens."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Simulated nodes that only talk: what each has sent, heard and been told, in order."""
 
-from __future__ import annotations
-
 import msgspec
 
 from actorkit._base.ids import NodeId

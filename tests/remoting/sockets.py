@@ -1,7 +1,5 @@
 """Nodes on real sockets, and strangers who knock at them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """One connection as a state machine, and everything that a hostile other end can do to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The small decisions: which connection stays, how long to wait, what fits, who may come in."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 

@@ -3,8 +3,6 @@
 Two nodes of one cluster, over real sockets, on one journal. Each has classes of its own, as two releases have them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

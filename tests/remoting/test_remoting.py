@@ -1,7 +1,5 @@
 """Remoting between simulated nodes: order, batches, bounds, and what becomes of a peer."""
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 

@@ -1,7 +1,5 @@
 """Remoting under everything that a network does, by seed: order, at most once, and events that tell the truth."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable

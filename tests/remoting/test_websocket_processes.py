@@ -1,7 +1,5 @@
 """A peer in another process that is killed, stopped for a while, and started again."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

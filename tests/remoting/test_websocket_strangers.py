@@ -1,7 +1,5 @@
 """Fault 40 on real sockets: strangers of all kinds get nowhere, cost little, and do not keep members out."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator

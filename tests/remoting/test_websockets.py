@@ -1,7 +1,5 @@
 """Remoting over real sockets: what works, and what a broken network does to it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import subprocess

@@ -1,7 +1,5 @@
 """The part of the capacity service that a replay talks to, in memory, with faults on demand."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Access to the real bookings."""
 
-from __future__ import annotations
-
 import gzip
 from functools import cache
 

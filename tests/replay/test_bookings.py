@@ -1,7 +1,5 @@
 """The stream of commands, and the pools that it needs."""
 
-from __future__ import annotations
-
 from datetime import date
 
 import pytest

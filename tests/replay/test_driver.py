@@ -1,7 +1,5 @@
 """The driver against a service in memory: order, faults, and that it finds a service's mistakes."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

@@ -7,8 +7,6 @@ All of them, with ten kills, on one node and then on three, all of which are ask
     REPLAY_BOOKINGS=119390 REPLAY_KILLS=10 pytest tests/replay -k are_killed --timeout 3600
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

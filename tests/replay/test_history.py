@@ -1,7 +1,5 @@
 """The checker of a replay's answers, on small histories."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

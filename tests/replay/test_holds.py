@@ -1,7 +1,5 @@
 """The replay with holds: its stream, the command, and the faults of a service that it must notice."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import date
 

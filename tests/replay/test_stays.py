@@ -1,7 +1,5 @@
 """Whole stays, in slots and as transactions: the command, and two nodes of which one is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from datetime import date, timedelta

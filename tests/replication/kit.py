@@ -1,7 +1,5 @@
 """Helpers for the tests of standbys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """A PostgreSQL primary with one streaming standby, for tests and benchmarks."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

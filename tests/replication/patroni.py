@@ -3,8 +3,6 @@
 Only addresses, directories and passwords differ from the shipped files.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """The configuration in deploy/patroni loses its leader while the wallet moves money."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """`?read_only=true`: a journal is read on a standby, by a role that may only SELECT."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

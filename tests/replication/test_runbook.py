@@ -1,7 +1,5 @@
 """Follows the runbook in docs/how-to/database-failover.md, by running its commands on three real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Calls without a system."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -5,8 +5,6 @@ decide at once and wait for the store, nodes that crash, pause, come and go, and
 one run; no asyncio, no real time. The shells' part is played as ``LeaseKeeper``, ``Router`` and ``Region`` do it.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``{"n": 1, "do": "note", "args": ["x"], "key": null}`` is answered ``{"n": 1, "reply": …}`` or ``{"n": 1, "error": …}``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """P9, P11: who comes into memory next where many wait: shards in turns, fresh calls soon, nobody overtaken for ever."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Hand-off: a shard goes from owner to owner in the right steps, few at a time, and back if need be."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Incoming: whoever has sent a call hears how it ended, or that the connection has."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The lease of one shard, as a pure thing of numbers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

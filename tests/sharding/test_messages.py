@@ -1,7 +1,5 @@
 """Messages between regions: what arrives is what was sent, and nothing else is believed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 ``cluster_model`` is checked, too: with a rule of the protocol switched off, the same runs find it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Placement: the same everywhere, even, and stable while nodes come and go."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """The region: which entities are in memory, what becomes of activations that cannot go on, and stopping."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Routing: calls find the owner of their shard, in order, wherever it moves."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Two systems on one SQLite file, each with a connection of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

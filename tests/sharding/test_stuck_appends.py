@@ -1,7 +1,5 @@
 """P8, P10: a planned leave does not wait without limit for a store that does not answer."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Promise P1: two systems on one store; a pause, a take-over, and what the first may still do and say."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

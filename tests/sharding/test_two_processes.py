@@ -1,7 +1,5 @@
 """Faults 30, 31 with real processes on one SQLite file: a pause longer than the lease, kill -9, two at once."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

@@ -4,8 +4,6 @@ Every call has a tag of its own. An account remembers the tag of its last move, 
 tag. So each answer identifies the state from which it came.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ One account is the fee account, which takes part in most transactions. That role
 second, so the nodes keep disagreeing on the order of the accounts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress

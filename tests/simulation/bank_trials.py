@@ -3,8 +3,6 @@
 ``python -m tests.simulation.bank_trials --seed 7`` runs one seed and shows what has happened.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

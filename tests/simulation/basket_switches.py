@@ -1,7 +1,5 @@
 """The protections of convoys that a test turns off, one at a time, to see that the simulation notices."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -4,8 +4,6 @@ A basket has accounts, shelves and tills. Each of these classes undoes a member 
 ``python -m actorkit.testing.simulation.command tests.simulation.baskets:BASKETS --seeds 10000 --cases found``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Collection, Iterator, Sequence

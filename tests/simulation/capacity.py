@@ -1,7 +1,5 @@
 """The capacity workload: clients reserve, release and look, with retries under their keys, while things go wrong."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

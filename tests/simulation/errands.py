@@ -6,8 +6,6 @@ diary of what it has sent and heard, planned and done. So in the end the journal
 arrived: once, in order, and not before its time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta

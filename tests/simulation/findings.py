@@ -1,7 +1,5 @@
 """Runs one trial of the capacity workload."""
 
-from __future__ import annotations
-
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Finding, Trial
 from tests.simulation.trials import CAPACITY, Load

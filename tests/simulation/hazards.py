@@ -5,8 +5,6 @@ event in its journal that nobody can read. Some of their callers live in the nod
 some send faster than anybody can answer, some are stopped for seconds with their answers on the way.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """All checkers on one run: the invariants A to I, and the promises about answers, memory and time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from actorkit.journal.protocols import RefusedCall

@@ -3,8 +3,6 @@
 The window is seconds long, pages are tiny, and there is little room. Each mutation breaks one rule of the filter.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

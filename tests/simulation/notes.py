@@ -1,7 +1,5 @@
 """Checks that the partitions of a journal at rest keep no receipts, intents or decisions."""
 
-from __future__ import annotations
-
 from actorkit.journal.notes import DECISION, INTENT, RECEIPT, Note, first_key
 from actorkit.journal.partitioned.partition import crossings_of
 from actorkit.journal.parts import parts_of

@@ -3,8 +3,6 @@
 Each switch has a short trial whose faults make its protection matter. The seed varies the requests and the timing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 ``python -m tests.simulation.partition_trials bank 7`` runs one seed and shows what has happened.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from typing import Any

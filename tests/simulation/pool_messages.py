@@ -1,7 +1,5 @@
 """Delays and replays the messages of the pool protocol. Network faults rarely do, because connections keep order."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from functools import partial

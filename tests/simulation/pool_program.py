@@ -1,7 +1,5 @@
 """The workflows of the pool simulation. Their steps record each attempt in ``seen``, which no crash erases."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass

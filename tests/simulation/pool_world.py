@@ -1,7 +1,5 @@
 """Three nodes, workers and an operator as simulated processes, and the invariants of the pool protocol."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -4,8 +4,6 @@ The load is open-loop: calls arrive at their rate, however slowly they are answe
 machine, so that a few hundred calls overload it and a run needs little real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import cache

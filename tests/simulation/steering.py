@@ -3,8 +3,6 @@
 Their calls go through the references of random nodes, so answers and pauses have to cross the network.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

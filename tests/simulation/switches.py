@@ -4,8 +4,6 @@ Each switch says what it turns off and which faults make that matter; its plans 
 from the seed like any other. Three are settings of the simulated store; the others replace a method of the product.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple

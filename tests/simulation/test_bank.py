@@ -1,7 +1,5 @@
 """Transactions are atomic and strictly serializable under every fault, and the simulation notices if they are not."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

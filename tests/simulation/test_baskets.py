@@ -1,7 +1,5 @@
 """Convoys are atomic and strictly serializable under every fault, and the simulation notices if they are not."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from itertools import count

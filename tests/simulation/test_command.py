@@ -1,7 +1,5 @@
 """The command that searches: what it shows, what it writes, and how it ends."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The checker of messages and reminders says what is wrong, and nothing where all is as it should be."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Faults, kind by kind: each one alone really does something and no harm, and a healed world serves again."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

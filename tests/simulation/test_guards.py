@@ -1,7 +1,5 @@
 """Guards: what would make a run depend on more than its seed is out of reach, and comes back when the run is over."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging

@@ -1,7 +1,5 @@
 """Without home, the other partitions are served and no read is stale, even if only one node has lost home."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

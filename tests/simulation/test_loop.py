@@ -1,7 +1,5 @@
 """The simulated loop: virtual time, processes that crash and pause, clocks that run wrong, and no way out."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 

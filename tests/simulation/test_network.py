@@ -1,7 +1,5 @@
 """The simulated network: what arrives, in which order, and what does not."""
 
-from __future__ import annotations
-
 import asyncio
 from hashlib import blake2b
 from random import Random

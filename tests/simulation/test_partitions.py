@@ -1,7 +1,5 @@
 """The guarantees hold while single partitions fail, and the simulation notices if a protection is missing."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Searching: many seeds on several processes, the same result as one after the other, and an end at any time."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

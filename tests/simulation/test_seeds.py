@@ -1,7 +1,5 @@
 """Many runs of the capacity service under faults: always the same ones, fresh ones, and those that once found a bug."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

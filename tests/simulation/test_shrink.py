@@ -1,7 +1,5 @@
 """Shrinking: what is left of a failing trial is what it needs, it is written down, and a test runs it again."""
 
-from __future__ import annotations
-
 from itertools import islice
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Slow processes: their callbacks run in turns and take time, while other processes go on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from math import inf, nan

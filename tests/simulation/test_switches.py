@@ -1,7 +1,5 @@
 """The checkers are checked: with a protection turned off, the simulation finds what it prevents."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

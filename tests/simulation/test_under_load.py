@@ -1,7 +1,5 @@
 """Slow nodes under constant load: the rate returns after every fault, a deploy fails no call, and overload passes."""
 
-from __future__ import annotations
-
 import asyncio
 from statistics import mean
 from typing import Final

@@ -1,7 +1,5 @@
 """Worlds: one seed is one run, faults do what they say, nodes come back, and what reaches outside is caught."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A simulation that takes no time, for tests of what searches and shrinks: it finds what its trial says it must."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ A transfer is of any shape: it takes from several purses, one after the other or
 time, asks for what it is refused, and is cancelled by whoever has begun it. See ``tests.workflow.plans``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 ``python -m tests.simulation.trials --seed 7`` runs one seed and shows what has happened.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

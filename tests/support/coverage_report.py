@@ -1,7 +1,5 @@
 """Prints line and branch coverage per package, from the report that ``coverage json`` writes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter, defaultdict

@@ -5,8 +5,6 @@ The suite defines many hundreds. So a test sees only the classes that it would s
 each start cheap, and keeps a test independent of the files that were collected with it.
 """
 
-from __future__ import annotations
-
 import gc
 import re
 from collections.abc import Iterator

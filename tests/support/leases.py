@@ -3,8 +3,6 @@
 With the default lease of 3 seconds, a pause of a busy machine excludes a node, and fails whichever test is running.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Event loops on virtual time, and the hook by which a folder's ``conftest.py`` chooses one for its async tests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Fixtures for the folders that start nodes with ``tests.persistence.kit``. A ``conftest.py`` imports them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

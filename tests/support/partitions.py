@@ -1,7 +1,5 @@
 """Creates partitioned PostgreSQL journals. Open one as any other: ``PostgresJournal(urls[0])``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

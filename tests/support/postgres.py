@@ -4,8 +4,6 @@ The server syncs its commits, as in production, and listens on a Unix socket, so
 that started it exits, even by a signal, a running server stops and its files are removed.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

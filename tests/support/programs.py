@@ -1,7 +1,5 @@
 """Installs what tests and checks run beside Python's packages: builds of conda-forge, and generators of clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -7,8 +7,6 @@ pytest-timeout's ``--session-timeout`` does not do this job. It fails the run, w
 a worker that replaces a crashed one the whole time again.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

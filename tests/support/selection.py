@@ -6,8 +6,6 @@ need packages that only the development environment has. So a marker must be spe
 the file's ``pytestmark``.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Splits the cases of one parametrized test between the tiers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -3,8 +3,6 @@
 There is no loop, no task and no real time in it, so that a thousand nodes are affordable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 

@@ -1,7 +1,5 @@
 """Installs wheels into a new environment, without the network."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import venv

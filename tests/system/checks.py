@@ -1,7 +1,5 @@
 """What must hold after every operation. The checks run in the order of this file."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """Ends a node as the loss of its host would, although all nodes share one process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The real databases of a deployment, and what an operator does to them with other tools than actorkit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The real system: nodes with projections and workers, a journal, its archive and a vault. It knows no model."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

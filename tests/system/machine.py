@@ -1,7 +1,5 @@
 """Runs operations, and all checks after each: as a fixed or a generated sequence. Each wait has a bound."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """What the shop must do, in plain Python. Time is a number of hours. Nothing here calls actorkit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import deepcopy
 from dataclasses import dataclass, field

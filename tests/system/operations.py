@@ -1,7 +1,5 @@
 """What customers and operators do. Each operation acts on the deployment and on the model, and compares the replies."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

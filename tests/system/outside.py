@@ -1,7 +1,5 @@
 """The world around the shop: its time and its outside services. No restore takes them back."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, defaultdict

@@ -3,8 +3,6 @@
 A failure lists its sequence. It is neither shrunk nor replayed, because each attempt takes many seconds.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import traceback

@@ -1,7 +1,5 @@
 """Fixed sequences, one for each fault that features have had together. All checks run after each operation."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.postgres import PostgresServer

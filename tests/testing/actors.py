@@ -1,7 +1,5 @@
 """Actors that the tests of the testing kit use: one that is right, and one with every mistake that the kit finds."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import datetime, timedelta
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """given/when/then: what it runs as production does, and what it says when an expectation does not hold."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta

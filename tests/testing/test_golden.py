@@ -1,7 +1,5 @@
 """Golden files: what an earlier program wrote is read by this one, or the test says what to do."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

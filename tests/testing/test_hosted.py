@@ -1,7 +1,5 @@
 """``hosted`` gives test clients what ``actorkit node`` gives real ones."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from decimal import ROUND_UP, getcontext, localcontext

@@ -1,7 +1,5 @@
 """The pytest plugin, in a project of its own: what its tests see, and what is said when they fail."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Two releases of one application run in a simulated cluster, and neither sees the other's code."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

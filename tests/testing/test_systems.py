@@ -1,7 +1,5 @@
 """Systems on virtual time, probes, and clusters, as a test uses them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The kit for workflows: what it finds, and what it says then."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable

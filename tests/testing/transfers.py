@@ -1,7 +1,5 @@
 """Workflows that the tests of the testing kit kill and replay: those that are right, and one with each mistake."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """The shop, in this process or in one that may be killed, and what its customers do."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

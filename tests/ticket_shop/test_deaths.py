@@ -1,8 +1,6 @@
 """Purchases whose process dies at each place where something has happened: all seats, the money and the tickets, or
 nothing of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Large and odd input to the ticket shop."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

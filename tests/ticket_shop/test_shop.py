@@ -1,7 +1,5 @@
 """The ticket shop as its customers use it: over HTTP, while its processes are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Transactions in the simulated cluster of the testing kit."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import pytest

@@ -1,7 +1,5 @@
 """mypy and pyright, both strict, agree with us about what is right and what is wrong in ``snippets``."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

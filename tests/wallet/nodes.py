@@ -1,7 +1,5 @@
 """Nodes of the wallet as processes, one of which kills itself after a certain append."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The audit is loud when money is missing, and when there is too much."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Transfers whose process dies at each place where something was stored: no cent is lost or made."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """What wallets decide."""
 
-from __future__ import annotations
-
 from actorkit.testing import given
 from examples.wallet.domain import BALANCE_MAX, Deposited, Held, Moved, NotEnoughMoney, Released, Wallet, WalletFull
 

@@ -1,7 +1,5 @@
 """The wallet over HTTP, as its users see it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime

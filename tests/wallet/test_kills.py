@@ -1,7 +1,5 @@
 """Transfers on three processes with one journal, one of which is killed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Transactions and snapshots over HTTP, and the audit of a journal that has half of a transaction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The wallet's page in the docs works as written."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

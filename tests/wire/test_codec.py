@@ -1,7 +1,5 @@
 """The codec: what is declared comes back as it was, anything else is an error and costs nothing."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import suppress
 from datetime import UTC, datetime

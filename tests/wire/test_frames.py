@@ -1,7 +1,5 @@
 """Frames: in order, each once, unchanged, and from the peer of the session; else an error."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

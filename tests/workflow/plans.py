@@ -4,8 +4,6 @@ Purses give things out under labels, and write down whatever they do. So the jou
 its promise: what it says that it has is taken once, and everything else was never taken, or given back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Coroutine, Iterator, Mapping, Sequence

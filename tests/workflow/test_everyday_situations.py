@@ -1,7 +1,5 @@
 """Situations that users of other workflow engines have reported as bugs."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from unittest.mock import patch

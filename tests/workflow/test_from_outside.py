@@ -1,7 +1,5 @@
 """Runs from outside: started, awaited, heard, replaced, on whatever node they run."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

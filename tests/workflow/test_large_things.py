@@ -1,7 +1,5 @@
 """Large things: what a step gives may be as large as what an entity gives; what does not fit is refused at the edge."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

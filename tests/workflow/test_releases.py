@@ -1,7 +1,5 @@
 """Runs between two releases."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

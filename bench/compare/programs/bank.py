@@ -1,7 +1,5 @@
 """What the programs for transfers share: the accounts, the load, and the requests on standard input."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

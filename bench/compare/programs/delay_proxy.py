@@ -4,8 +4,6 @@ Requests wait for the whole delay, and replies pass at once. That needs half as 
 is not asyncio's, whose timers round to milliseconds. The program prints one line, and exits when its input ends.
 """
 
-from __future__ import annotations
-
 import select
 import selectors
 import socket

@@ -8,8 +8,6 @@
   standard output. The first line of output describes the program. The program exits when its input ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Plays one round against nodes on virtual cores. The callers run in real time, so they are never the limit."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

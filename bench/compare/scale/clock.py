@@ -1,7 +1,5 @@
 """Builds ``pacer.c``, and controls the virtual clock that its processes share."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

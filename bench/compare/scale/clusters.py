@@ -1,7 +1,5 @@
 """Clusters of the capacity service whose nodes run on virtual cores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager

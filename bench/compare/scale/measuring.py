@@ -1,7 +1,5 @@
 """Measures each size of cluster beside as many separate nodes, in alternating rounds."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

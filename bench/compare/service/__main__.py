@@ -3,8 +3,6 @@
 The compiled sides have the interpreter of ``make compare``, so compare them with the pure ones only there.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """A cheap HTTP client for the service's loads. It can send each write to the node that owns the pool."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

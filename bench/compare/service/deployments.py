@@ -1,7 +1,5 @@
 """The processes that serve the loads: nodes of the capacity service, or a peer. Each has a database of its own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The way from a service to its database: loopback, or a proxy that delays it as a second zone would."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The requests of the service's loads, and the ledger that checks their answers. No I/O."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Measures the capacity service and its peers in alternating rounds, for each load and distance to the database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager

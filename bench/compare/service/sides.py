@@ -1,7 +1,5 @@
 """The sides of the comparison: which deployment answers, how the callers use it, and the settings that a peer tries."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 BATCH = 16

@@ -1,7 +1,5 @@
 """A synchronous standby whose acknowledgements are delayed, as those from a second zone would be."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -13,8 +13,6 @@
 Both sides are plain data: a recorded history, and the pools' events as any reader of the journal finds them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta

@@ -21,8 +21,6 @@ If the answer to a reservation was lost, no client knows its id. The reservation
 operation with an unknown service-made id may mean it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Literal, NamedTuple

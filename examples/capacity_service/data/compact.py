@@ -1,7 +1,5 @@
 """Makes ``hotel_bookings.csv.gz`` from the published data set: the columns that a replay needs, in the same order."""
 
-from __future__ import annotations
-
 import calendar
 import csv
 import gzip

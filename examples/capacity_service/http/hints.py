@@ -5,8 +5,6 @@ which address has which token from the answers of the addresses that it knows. E
 hint costs one hop between nodes.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from functools import lru_cache

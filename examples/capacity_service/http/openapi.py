@@ -1,7 +1,5 @@
 """The OpenAPI 3.1 document, generated from the types of the requests and answers."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final
 

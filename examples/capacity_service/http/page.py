@@ -3,8 +3,6 @@
 The state has a bounded size. The parts that are the same for all viewers are computed once for all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shlex

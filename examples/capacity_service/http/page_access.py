@@ -6,8 +6,6 @@ other site can read. The pass is the name of a header, because a preflight reque
 not replace a bearer token.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import blake2b
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the pools for the page's table. No index finds the middle of a text, so a search reads every pool."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The query parameters of requests."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ An absent member is ``UNSET`` (or its default). A null removes an attribute of a
 and for a client's ``reservation_id``, and is refused where absence would do more, as for the quantity of a release.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

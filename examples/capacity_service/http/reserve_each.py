@@ -1,7 +1,5 @@
 """``POST /rpc/reserve-each``: many independent reservations share one request, and need no task each."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

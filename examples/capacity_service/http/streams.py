@@ -3,8 +3,6 @@
 See the WHATWG's HTML standard, "Server-sent events". A client that reconnects resumes at its last event.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Times as clients write them: RFC 3339 with ``Z`` or any UTC offset, and up to nine decimals, which are cut to six."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Final

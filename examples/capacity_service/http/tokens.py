@@ -8,8 +8,6 @@ each of its pools. If they do not fit, it lists none, and stands for every write
 *Bearer tokens* say that a client may ask at all, and their roles limit what it may do.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import Error, a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping

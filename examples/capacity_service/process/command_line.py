@@ -1,7 +1,5 @@
 """The command line: ``actorkit demo``, or ``python -m examples.capacity_service`` in a clone."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import gc

@@ -1,7 +1,5 @@
 """Runs several nodes as processes on this machine, with one journal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Starts the actor system and the HTTP server of a node, and stops them on a signal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Records how the user started the service: as ``actorkit demo``, or as a module in a clone."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

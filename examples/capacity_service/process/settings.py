@@ -1,7 +1,5 @@
 """The options of a node. The reader of ``actorkit node`` takes them from flags, variables and a TOML file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -5,8 +5,6 @@ The data knows days only, so each moment is spread within its day by a hash: the
 This module does no I/O. ``driver`` sends the stream to a service.
 """
 
-from __future__ import annotations
-
 import csv
 from collections import Counter
 from collections.abc import Iterable, Sequence

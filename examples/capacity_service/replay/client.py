@@ -8,8 +8,6 @@ Every client of the service should retry like this: with growing pauses, jitter 
 all its work, so without budget it takes the longest pause. A client that may fail passes the error on instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

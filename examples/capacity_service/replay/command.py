@@ -4,8 +4,6 @@ Nodes may be killed and restarted meanwhile, because each command is retried wit
 reason, a second run of the same replay gets the same answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import math

@@ -4,8 +4,6 @@ A command waits only for the previous step of its own booking. The driver collec
 and the driver then compares each pool and each node's view with the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

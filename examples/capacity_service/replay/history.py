@@ -11,8 +11,6 @@ No answer has the version of an expiry. From the grant of an abandoned hold unti
 expired, an answer is therefore right with or without that hold's room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import NamedTuple

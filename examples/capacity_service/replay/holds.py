@@ -1,7 +1,5 @@
 """The two ends of a hold in a replay: its confirmation, and its expiry."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

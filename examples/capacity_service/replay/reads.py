@@ -8,8 +8,6 @@ meet three conditions, even while nodes fail:
 - A pool's remaining units are those of its history at that version. ``history`` checks that after the replay.
 """
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Draws flights.csv from the flights of January 2008. README.md describes the source and the selection."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import sys

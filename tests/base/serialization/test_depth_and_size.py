@@ -1,7 +1,5 @@
 """The limits on how deep a value may be, and on how much one command may store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

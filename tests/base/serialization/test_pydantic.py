@@ -1,7 +1,5 @@
 """Pydantic models as events, state, arguments, replies, steps, signals, published values and table columns."""
 
-from __future__ import annotations
-
 import enum
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The comparison of forms says what msgspec does: what is accepted decodes, and what always decodes is accepted."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta

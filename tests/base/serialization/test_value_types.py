@@ -1,7 +1,5 @@
 """The types that Python programmers use work as arguments, in events and states, as replies and published (P16)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal

@@ -3,8 +3,6 @@
 Types and values are made up by Hypothesis: nobody has listed them.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

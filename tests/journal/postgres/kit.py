@@ -1,7 +1,5 @@
 """Opens journals on PostgreSQL, and connections beside them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

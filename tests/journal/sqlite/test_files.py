@@ -1,7 +1,5 @@
 """The journal's file is deleted, or replaced, while a system runs: it notices within moments, and answers nobody."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable

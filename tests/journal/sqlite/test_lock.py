@@ -1,7 +1,5 @@
 """The turns at a file: whoever waited in vain, or has died, holds up nobody."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

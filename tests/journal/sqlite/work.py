@@ -1,7 +1,5 @@
 """Measures the work of a SQLite statement."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A state's identity changes with the statements that build the state, and with the values that they read."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

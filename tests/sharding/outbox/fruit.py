@@ -1,7 +1,5 @@
 """A value that the tests of the inbox post."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Commands that a release renames or changes while messages and reminders for them are pending."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

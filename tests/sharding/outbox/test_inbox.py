@@ -1,7 +1,5 @@
 """Commands that other programs insert with plain SQL, in transactions of their own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """P14: what entities send arrives, once and in order, and they are reminded once, whatever was down meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable

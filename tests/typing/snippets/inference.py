@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Coroutine
 from datetime import datetime

@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from actorkit import ActorSystem, Event, PersistentActor, Presence, State, added, applies, command, published, query

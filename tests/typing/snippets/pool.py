@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, field, published, query

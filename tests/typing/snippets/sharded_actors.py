@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, assert_type
 

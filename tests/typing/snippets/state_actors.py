@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 from actorkit import ActorSystem, Event, State, StateActor, added, command, published, upcasts

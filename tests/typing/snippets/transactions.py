@@ -2,8 +2,6 @@
 
 # pyright: strict
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any, assert_type
 

@@ -1,7 +1,5 @@
 """The pure core: whoever tells a body again what it was told comes to the same place, whatever the order was."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Races: who has won is the same for ever, in processes with other hashes and addresses, too."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

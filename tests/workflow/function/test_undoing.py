@@ -1,7 +1,5 @@
 """How what was done is undone: all of it, the newest first, whatever else happens."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a scenario on the reference model and on the real engine, and lists the differences."""
 
-from __future__ import annotations
-
 from itertools import groupby, zip_longest
 
 import msgspec

@@ -1,7 +1,5 @@
 """Workflow functions as data, and the interpreter that executes them on the reference model and on the real engine."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """A scenario on the real engine: one node on virtual time, which crashes, restarts and evicts its runs."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import nullcontext, suppress

@@ -6,8 +6,6 @@ Plain asyncio leaves the order of simultaneous events open, and so does the engi
 ``Ambiguous`` when two independent events come too close, and the caller tries another ``Timing``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import asynccontextmanager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """Scenarios: a workflow function, what others do to its run and when, and what happens to the node meanwhile."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@ A paused run is first *draining*: attempts are in flight, and the function goes 
 signals and cancellations are deferred. After the pause they are delivered in order, and only then do steps begin.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from math import inf
 

@@ -4,8 +4,6 @@ Faults that have no counterpart under plain asyncio have no switch here, and are
 that cannot be stored, step names, long histories, versions, ``status()`` and ``terminate``.
 """
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections.abc import Callable

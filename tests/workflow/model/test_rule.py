@@ -1,7 +1,5 @@
 """Eviction, restart and crash change neither the result nor the effects of a workflow function."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, assume, example, given, settings
 

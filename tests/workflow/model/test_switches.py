@@ -1,7 +1,5 @@
 """With one fix removed from the engine, the comparison with the model finds the fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.workflow.model.comparison import differences, model_of, race_differences

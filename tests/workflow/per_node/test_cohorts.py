@@ -1,7 +1,5 @@
 """Runs that advance side by side keep their own order, and their calls to each other lose no race."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

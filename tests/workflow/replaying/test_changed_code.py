@@ -1,7 +1,5 @@
 """Code that was changed while runs are in the middle of it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs whose processes die, pause and wake: what has happened is exact in the end, wherever that was."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta

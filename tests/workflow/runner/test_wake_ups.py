@@ -1,7 +1,5 @@
 """Runs to which something happens while they leave memory, or while the journal is in doubt."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

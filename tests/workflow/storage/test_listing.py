@@ -1,7 +1,5 @@
 """Listing runs from Python and from the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode

@@ -1,7 +1,5 @@
 """What is to be seen of a run from outside, while it runs and afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 
