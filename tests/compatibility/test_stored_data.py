@@ -54,7 +54,7 @@ def test_pending_work_on_postgres_is_finished(tmp_path, postgres, release):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release):
     assert "OK: " in run(release, "read.py", unpack_data(release, tmp_path), "sqlite")
 
@@ -67,7 +67,7 @@ def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.heavy_cases("0.4.0-partitions", "0.[5678].0-postgresql", "0.[56789].0-partitions")
+@pytest.mark.heavy_cases("0.4.0-partitions", "0.[56789].0-postgresql", "0.[56789].0-partitions", "0.10.0-partitions")
 @pytest.mark.long_cases("0.3.0-postgresql", "*backup")
 @pytest.mark.parametrize(
     ("release", "source"),
@@ -94,6 +94,9 @@ def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values
         ("0.9.0", "postgresql"),
         ("0.9.0", "partitions"),
         ("0.9.0", "partitions-backup"),
+        ("0.10.0", "postgresql"),
+        ("0.10.0", "partitions"),
+        ("0.10.0", "partitions-backup"),
     ],
 )
 def test_transactions_and_pending_work_on_postgres_are_finished(tmp_path, postgres, release, source):
