@@ -1,14 +1,14 @@
-"""Release 0.4.0 stores a quoted ``Idempotency-Key`` with its quotes. A retry after the upgrade acts once."""
+"""Retries with a quoted ``Idempotency-Key`` that another release has stored. Only 0.4.0 stores the quotes."""
 
 import asyncio
 
 import pytest
 
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.old_programs import old, stop_old
 from tests.docs.pages import PROJECT
 
-pytestmark = [pytest.mark.slow, pytest.mark.old_release]
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import asyncio, sys, httpx
@@ -55,7 +55,22 @@ async def put(node, key):
     raise AssertionError(node.said)
 
 
-async def test_a_quoted_key_acts_once_after_an_upgrade(tmp_path):
+async def test_a_quoted_key_acts_once_in_a_deploy_and_its_rollback(tmp_path):
+    released = unpack_release(PREVIOUS_RELEASE, tmp_path / "release")
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with old(released, PROGRAM, url) as previous:
+        assert await put(previous, '"a"') == 1
+        async with old(PROJECT, PROGRAM, url) as current:
+            assert await put(current, '"b"') == 2
+            for node in (previous, current):
+                for key, count in [('"a"', 1), ("a", 1), ('"b"', 2), ("b", 2)]:
+                    assert await put(node, key) == count
+            await stop_old(current)
+        assert await put(previous, '"b"') == 2
+
+
+@pytest.mark.old_release
+async def test_the_quotes_are_part_of_a_key_that_0_4_0_has_stored(tmp_path):
     released = unpack_release("0.4.0", tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"
     async with old(released, PROGRAM, url) as before:
@@ -63,5 +78,8 @@ async def test_a_quoted_key_acts_once_after_an_upgrade(tmp_path):
         assert await put(before, "b") == 2
         await stop_old(before)
     async with old(PROJECT, PROGRAM, url) as after:
-        for key, count in [('"a"', 1), ('"b"', 2), ("b", 2), ('"c"', 3), ("c", 3)]:
+        # The changelog's upgrade step is to quote such a key once more.
+        assert await put(after, r'"\"a\""') == 1
+        for key, count in [('"b"', 2), ("b", 2), ('"c"', 3), ("c", 3)]:
             assert await put(after, key) == count
+        assert await put(after, '"a"') == 4

@@ -5,6 +5,7 @@ import gzip
 import json
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
@@ -54,6 +55,18 @@ async def test_a_quoted_key_is_the_same_key(http):
         for key in keys:
             put = await http.post("/cart/1/put", json={"item": "fig"}, headers={"Idempotency-Key": key})
             assert put.json() == count
+
+
+async def test_a_quoted_key_needs_no_read_of_its_own(http, system):
+    with mock.patch.object(system.store, "find_key", side_effect=AssertionError("the journal was read")):
+        put = await http.post("/cart/1/put", json={"item": "fig"}, headers={"Idempotency-Key": '"k"'})
+    assert put.json() == 1
+
+
+async def test_quotes_within_a_quoted_key_make_another_key(http):
+    for count, key in enumerate([r'"\"k\""', '"k"'], 1):
+        put = await http.post("/cart/1/put", json={"item": "fig"}, headers={"Idempotency-Key": key})
+        assert put.json() == count
 
 
 async def test_the_server_of_a_node_does_not_unpack_a_body(system):
