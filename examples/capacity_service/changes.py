@@ -13,17 +13,15 @@ share their keys, so that a key with another body is refused.
 """
 
 import asyncio
-from functools import partial
 from hashlib import sha256
 from typing import NamedTuple
 
 import actorkit
-from actorkit import ActorSystem, IdempotencyKeyReused, Rejected
+from actorkit import ActorSystem, Rejected
 from actorkit.errors import Unavailable
 from examples.capacity_service.answers import ReserveAnswer
 from examples.capacity_service.domain import PlanNeeded, Slots
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.former_moves import repeat_move
 
 __all__ = ["Changed", "change_reservation", "is_from_target"]
 
@@ -55,10 +53,10 @@ async def change_reservation(
         return Changed(answer, {pool_id: answer.version})
 
     target = system.get(Pool, to_pool_id)
-    left_s = partial(_left_s, pool_id, asyncio.get_running_loop().time() + deadline_s)
+    end_s = asyncio.get_running_loop().time() + deadline_s
     plan = None
     while True:
-        attempt_s = left_s()
+        attempt_s = _left_s(pool_id, end_s)
         try:
             with actorkit.context(move=plan):
                 _, released, answer = await system.atomically(
@@ -71,11 +69,6 @@ async def change_reservation(
         except PlanNeeded as rejection:
             plan = rejection.details["plan"]
             continue
-        except IdempotencyKeyReused:
-            if key is None or hold_s is not None or slots:
-                raise
-            # Release 0.5.0 may have stored this move under the key, with other calls.
-            released, answer = await repeat_move(system, source, target, part, quantity, key=key, left_s=left_s)
         return Changed(answer, {pool_id: released.version, to_pool_id: answer.version})
 
 
@@ -96,4 +89,5 @@ def _scoped_key(pool_id: str, key: str | None) -> str | None:
     if key is None:
         return None
     digest = sha256(f"{pool_id}~{key}".encode()).hexdigest()
+    # Stored keys end with ":0". Under any other key, a retry would move the reservation again.
     return f"change:{digest}:0"

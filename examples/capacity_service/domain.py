@@ -46,7 +46,6 @@ __all__ = [
     "Hold",
     "InsufficientCapacity",
     "InvalidChange",
-    "OtherTerms",
     "Plan",
     "PlanNeeded",
     "PoolChange",
@@ -152,10 +151,6 @@ class VersionConflict(Rejected, code="version-conflict"):
 
 class PlanNeeded(Rejected, code="plan-needed", remembered=False):
     """A move has no ``Plan``, or an outdated one. The detail ``plan`` has the right one, as JSON."""
-
-
-class OtherTerms(Rejected, code="other-terms"):
-    """``Pool.move_out`` got wrong ``Terms``. The details have the right ones."""
 
 
 class PoolTooLarge(Rejected, code="overloaded", remembered=False):

@@ -21,16 +21,7 @@ from examples.capacity_service.answers import (
     SlotAnswer,
     time_text,
 )
-from examples.capacity_service.domain import (
-    OtherTerms,
-    Plan,
-    PlanNeeded,
-    PoolChange,
-    PoolEvent,
-    PoolState,
-    Slots,
-    Terms,
-)
+from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange, PoolEvent, PoolState, Slots
 from examples.capacity_service.ids import full_id, made_part
 from examples.capacity_service.packed_slots import pack_numbers
 
@@ -227,19 +218,6 @@ class Pool(PersistentActor[PoolState, PoolEvent], name="pool"):
             labels=state.labels,
             packed_slots=packed,
         )
-
-    @command
-    def move_out(self, part: str, quantity: int | None, terms: Terms) -> ReleaseAnswer:
-        """The ``depart`` of ``former_moves.py``. Stored idempotency keys cover its name and arguments."""
-        right = domain.terms_of_move(self.state, self.entity_id, part, quantity, self.context.now)
-        if terms != right:
-            raise OtherTerms("repeat the move with these terms", quantity=right.quantity, expires_at=right.expires_at)
-        return self._release(part, None)
-
-    @command
-    def move_in(self, terms: Terms) -> ReserveAnswer:
-        """The ``arrive`` of ``former_moves.py``."""
-        return self._grant(terms.quantity, None, (), terms.expires_at)
 
     def _state_of(self, part: str) -> ReservationState:
         pool_id = self.entity_id

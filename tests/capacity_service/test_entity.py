@@ -1,7 +1,7 @@
 """``Pool`` without HTTP: its checks of arguments, and holds on virtual time."""
 
 import asyncio
-from datetime import UTC, datetime
+from datetime import datetime
 from unittest import mock
 
 import msgspec
@@ -38,7 +38,7 @@ from examples.capacity_service.entity import Pool, PoolSettings
         lambda pool: pool.hold(1, None, 2_592_001),
         lambda pool: pool.release("a", -1),
         lambda pool: pool.resize("a", 0),
-        lambda pool: pool.move_in(Terms(-1, None)),
+        lambda pool: pool.depart("a", -1, "q"),
         lambda pool: pool.change(PoolChange(capacity=-1)),
         lambda pool: pool.change(PoolChange(region="")),
         lambda pool: pool.change(PoolChange(labels={"a b": "c"})),
@@ -57,7 +57,7 @@ def test_the_clock_decides_while_the_reminder_is_late():
     late = held.later(60)
     late.and_when(lambda pool: pool.confirm("a")).rejects(ReservationExpired)
     late.and_when(lambda pool: pool.resize("a", 1)).rejects(ReservationExpired)
-    late.and_when(lambda pool: pool.move_out("a", None, Terms(2, None))).rejects(ReservationExpired)
+    late.and_when(lambda pool: pool.depart("a", None, "q")).rejects(ReservationExpired)
     late.and_when(lambda pool: pool.hold(2, "a", 60)).rejects(ReservationExpired)
     late.and_when(lambda pool: pool.reserve(2, "a")).rejects(ReservationExpired)
 
@@ -158,10 +158,8 @@ async def test_a_rejected_transaction_undoes_each_command_without_reloading_the_
         pool.expire("a"),
         pool.release("a", None),
         pool.resize("a", 3),
-        pool.move_out("a", None, Terms(2, datetime.fromisoformat(held.expires_at))),
         depart,
         arrive,
-        pool.move_in(Terms(1, datetime(2100, 1, 1, tzinfo=UTC))),
         pool.change(PoolChange(labels={"a": "b"})),
         pool.adjust(PoolChange(), add_capacity=1, closed=True),
     ]

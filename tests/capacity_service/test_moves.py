@@ -10,7 +10,6 @@ import pytest
 from actorkit import Unavailable, atomically
 from examples.capacity_service import changes, domain
 from examples.capacity_service.entity import Pool, PoolSettings
-from examples.capacity_service.http.requests import scoped_key
 from tests.capacity_service.service import Client, Reply, serving, settings
 
 
@@ -102,23 +101,6 @@ def test_a_pool_remembers_a_bounded_number_of_successors() -> None:
             state.granted(domain.Reserved(part, 1))
             state.freed(domain.Released(part, 1, at_us=1, moved_to=f"q~{part}"))
     assert state.moved == {"b": "q~b", "c": "q~c"}
-
-
-async def test_a_retry_finishes_a_move_whose_first_attempt_release_0_5_0_has_stored(service: Client) -> None:
-    await book(service)
-    system = service.node.system
-    source = system.get(Pool, "p")
-    target = system.get(Pool, "q")
-    guess = domain.Terms(1, None)
-    key = changes._scoped_key("p", scoped_key("change", "k"))
-    with pytest.raises(domain.OtherTerms):
-        await system.atomically(
-            target.check_exists(), source.move_out("a", None, guess), target.move_in(guess), idempotency_key=key
-        )
-    moved = await move(service, "p~a", "q", key="k")
-    assert moved.body["quantity"] == 2
-    assert (await move(service, "p~a", "q", key="k")).body == moved.body
-    assert await reserved(service) == [0, 2]
 
 
 async def test_a_move_needs_one_key(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ async def ask(nodes, node, path, body=None, key=""):
 
 
 @pytest.mark.old_release
-async def test_the_retry_of_a_move_of_0_5_0_gets_its_first_answer(tmp_path):
+async def test_the_key_of_a_move_of_0_5_0_never_moves_twice(tmp_path):
     released = unpack_release("0.5.0", tmp_path / "0.5.0")
     async with processes(tmp_path, NAMES, journal=f"sqlite:///{tmp_path}/journal.db") as nodes:
         first, second = nodes.all
@@ -45,14 +45,14 @@ async def test_the_retry_of_a_move_of_0_5_0_gets_its_first_answer(tmp_path):
         await nodes.start_all()
         for pool in (p, q):
             await ask(nodes, first, "pools", {"pool_id": pool, "capacity": 20})
-        before = await move(first, "before")
-        assert before["http"] == 200
+        assert (await move(first, "before"))["http"] == 200
 
         for node in nodes.all:
             assert await node.terminate() == 0
             node.release = None
         await nodes.start_all()
-        assert await move(first, "before") == before
+        for node in nodes.all:
+            assert (await move(node, "before"))["http"] == 422
         other = await ask(nodes, first, "change", {"reservation_id": f"{p}~before", "quantity": 1}, "before")
         assert other["http"] == 422
         assert (await ask(nodes, first, f"pools/{p}"))["reserved"] == 0
@@ -63,7 +63,7 @@ async def test_the_retry_of_a_move_of_0_5_0_gets_its_first_answer(tmp_path):
 
 @pytest.mark.parametrize("version", [PREVIOUS_RELEASE])
 async def test_beside_the_previous_release_a_key_moves_once_and_is_refused_for_another_move(tmp_path, version):
-    """After a reused key, the previous release calls ``move_out`` and ``move_in``, also on the pools of a new node."""
+    """After a reused key, the previous release calls ``move_out`` and ``move_in``, which a new node's pools lack."""
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, NAMES, journal=f"sqlite:///{tmp_path}/journal.db") as nodes:
         old, new = nodes.all
