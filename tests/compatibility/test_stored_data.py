@@ -21,6 +21,12 @@ def run(release, *arguments, **environment):
     return done.stdout
 
 
+def reader_of(release):
+    if release == "0.5.0":
+        return JOURNALS.with_name("read_0_5_0.py")
+    return "read.py"
+
+
 def test_a_journal_of_0_1_0_has_its_states_history_and_idempotency_keys(tmp_path):
     journal = unpack_data("0.1.0", tmp_path) / "journal.db"
     expected = json.loads((JOURNALS / "0.1.0" / "expected.json").read_text())
@@ -56,7 +62,7 @@ def test_pending_work_on_postgres_is_finished(tmp_path, postgres, release):
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release):
-    assert "OK: " in run(release, "read.py", unpack_data(release, tmp_path), "sqlite")
+    assert "OK: " in run(release, reader_of(release), unpack_data(release, tmp_path), "sqlite")
 
 
 @pytest.mark.slow
@@ -104,4 +110,4 @@ def test_transactions_and_pending_work_on_postgres_are_finished(tmp_path, postgr
     postgres.make_database(database)
     environment = {"PGHOST": str(postgres.directory), "PGUSER": "postgres", "PGDATABASE": database}
     environment["PATH"] = f"{postgres.programs}{os.pathsep}{os.environ['PATH']}"
-    assert "OK: " in run(release, "read.py", unpack_data(release, tmp_path), source, **environment)
+    assert "OK: " in run(release, reader_of(release), unpack_data(release, tmp_path), source, **environment)
