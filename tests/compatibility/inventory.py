@@ -3,8 +3,7 @@
 This file also runs as a script against an unpacked release, so it imports nothing from ``tests``.
 """
 
-from __future__ import annotations
-
+import annotationlib
 import ast
 import enum
 import functools
@@ -172,11 +171,16 @@ def _docstrings(cls):
 def _attribute(member):
     """Describe an attribute. A property that returns a callable object can stand in for a method."""
     if isinstance(member, property):
-        returns = str(getattr(member.fget, "__annotations__", {}).get("return")).partition("[")[0]
+        returns = _return_annotation(member.fget).partition("[")[0]
         cls = getattr(member.fget, "__globals__", {}).get(returns)
         if inspect.isclass(cls) and inspect.isfunction(call := vars(cls).get("__call__")):
             return {"kind": "value", "call": _function(call)}
     return {"kind": "value"}
+
+
+def _return_annotation(function):
+    """Return the annotation as its source spells it, without evaluating it."""
+    return annotationlib.get_annotations(function, format=annotationlib.Format.STRING).get("return", "")
 
 
 def _is_ours(value):
@@ -184,7 +188,7 @@ def _is_ours(value):
 
 
 def _function(function):
-    returns = str(getattr(function, "__annotations__", {}).get("return"))
+    returns = _return_annotation(function)
     is_awaited = inspect.iscoroutinefunction(function) or returns.startswith(("Coroutine[", "Awaitable["))
     if returns.startswith("Of["):  # It has always returned a coroutine, but was recorded without ``looks_async``.
         is_awaited = False
@@ -194,8 +198,8 @@ def _function(function):
 def _parameters(function):
     """Return the name and kind of each parameter, and whether it is required."""
     try:
-        signature = inspect.signature(function)
-    except TypeError, ValueError, NameError:
+        signature = inspect.signature(function, annotation_format=annotationlib.Format.STRING)
+    except TypeError, ValueError:
         return None
     return [
         [each.name, each.kind.name.lower(), "required" if each.default is each.empty else "optional"]
@@ -206,7 +210,7 @@ def _parameters(function):
 def unnamed_classes():
     """Yield the members of objects that programs use without importing their class."""
     context = importlib.import_module("actorkit").PersistentActor.context.fget
-    yield from _members("object context", getattr(sys.modules[context.__module__], context.__annotations__["return"]))
+    yield from _members("object context", getattr(sys.modules[context.__module__], _return_annotation(context)))
     commands = importlib.import_module("actorkit.persistence.commands")
     yield from _members("object method", commands.Method)
 

@@ -6,8 +6,6 @@
 ``inventory`` lists a surface, and ``breaks`` lists the intended breaks. A record leaves out what is marked as internal.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
