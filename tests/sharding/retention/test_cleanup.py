@@ -263,6 +263,17 @@ async def test_outcomes_stay_in_a_journal_that_removes_nothing_else(journal):
         assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 1
 
 
+@pytest.mark.asyncio
+async def test_the_outcome_of_a_transaction_justifies_the_first_removal(journal):
+    clock = MovableClock()
+    async with node(journal, clock) as system:
+        with pytest.raises(Rejected):
+            await system.atomically(system.get(Draft, "d").check(), idempotency_key="k")
+        assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 1
+        await later(system, clock, days=30)
+        assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 0
+
+
 @pytest.mark.verifies("P21")
 @pytest.mark.asyncio
 async def test_deleted_entities_need_no_archive(database, tmp_path):
