@@ -20,6 +20,7 @@ from tests.support.loops import BoundedLoop
 
 pytestmark = pytest.mark.short_lease
 
+SUPPORTED_BY_0_9_0 = [SUPPORTED[each] for each in ("compact_transactions", "convoys", "release_0_5")]
 COUNTING = """
 import asyncio, sys
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
@@ -68,7 +69,7 @@ def heartbeat_of(name, *supports, **labels):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "release",
-    [*(pytest.param(each, marks=pytest.mark.old_release) for each in ("0.1.1", "0.4.0")), "0.8.0"],
+    [*(pytest.param(each, marks=pytest.mark.old_release) for each in ("0.1.1", "0.4.0", "0.8.0")), "0.9.0"],
 )
 async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(tmp_path, url, release):
     released = unpack_release(release, tmp_path / release)
@@ -98,7 +99,7 @@ async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(t
 @pytest.mark.slow
 @pytest.mark.old_release
 async def test_an_old_node_that_was_frozen_during_the_first_start_gets_no_shard_again(tmp_path, url):
-    async with old(unpack_release("0.8.0", tmp_path / "old"), OLD_NODE, url) as node:
+    async with old(unpack_release("0.9.0", tmp_path / "old"), OLD_NODE, url) as node:
         assert node.ready, node.said
         await freeze(node.pid, url)
         async with ActorSystem(url, name="new") as system:
@@ -116,13 +117,13 @@ def test_an_old_node_with_a_long_lease_counts_as_running_between_its_heartbeats(
     async def story():
         journal = MemoryJournal()
         await journal.open(4)
-        record = heartbeat_of("0.8.0", **{"actorkit.fact.lease_s": "60"})
+        record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "60"})
         await journal.announce("old#1", record, joins=True)
         starting = asyncio.create_task(ActorSystem(journal).start())
         await asyncio.sleep(20)
         assert await journal.features() == set()
         await journal.announce("old#1", record)
-        with pytest.raises(ConfigurationError, match=r"0\.8\.0"):
+        with pytest.raises(ConfigurationError, match=r"0\.9\.0"):
             await starting
 
     with asyncio.Runner(loop_factory=BoundedLoop) as runner:
@@ -135,8 +136,9 @@ async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path,
     monkeypatch.setattr("actorkit.journal.engine.features._POLL_S", 0.01)
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store:
-        await store.announce("old#1", heartbeat_of("0.8.0", **{"actorkit.fact.lease_s": "0.3"}), joins=True)
-        await store.announce("previous#1", heartbeat_of("0.9.0", *SUPPORTED.values()), joins=True)
+        record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "0.3"})
+        await store.announce("old#1", record, joins=True)
+        await store.announce("previous#1", heartbeat_of(PREVIOUS_RELEASE, *SUPPORTED.values()), joins=True)
         async with ActorSystem(url):
-            assert "convoys" in await store.features()
+            assert "release_0_10" in await store.features()
             assert "old#1" in [each.member for each in await parts_of(store).members.list_members()]

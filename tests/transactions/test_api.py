@@ -263,9 +263,10 @@ async def test_a_call_that_changes_nothing_does_not_bring_a_deleted_entity_back(
 async def test_queries_alone_write_nothing(system):
     alice, bob = await wallets(system, alice=7, bob=0)
     before = await heads(system)
+    features = await system.store.features()
     assert await atomically(alice.balance(), bob.notes()) == (7, [])
     assert await heads(system) == before
-    assert "transactions" not in await system.store.features()
+    assert await system.store.features() == features
 
 
 async def test_the_reply_follows_the_appends_of_all_entities(system):

@@ -132,7 +132,7 @@ async def test_whole_transactions_cost_no_look_up(uses_transactions):
         await survey(store, ignored)
         plain, store.reads = store.reads, 0
         assert await faults_of(store) == []
-        assert store.reads == plain + uses_transactions  # One read finds that there is no promise.
+        assert store.reads == plain + 1  # One read finds that there is no promise.
 
 
 async def test_expired_records_without_events_cost_no_look_up():
