@@ -8,7 +8,7 @@ import pytest
 
 from tests.compatibility.history import PROJECT, unpack_release
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 PROGRAM = """
 import asyncio, sys

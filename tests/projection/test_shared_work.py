@@ -6,17 +6,13 @@ from contextlib import AsyncExitStack
 
 import pytest
 from sqlalchemy import event
-from sqlalchemy.util import await_only
 
 from actorkit import ActorSystem, writes
-from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.database import admin, kept
-from actorkit.projection.database.engine import engine_of
-from actorkit.projection.database.names import quoted
 from actorkit.projection.running import feed, projector
 from tests.projection.boxes import SWITCH, Box, Sum, ask, is_soon
-from tests.projection.kit import cli, run, table
+from tests.projection.kit import cli, table
 from tests.support.waiting import PATIENCE_S, until
 
 on_postgres = pytest.mark.parametrize("url", [pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
@@ -197,41 +193,6 @@ async def test_no_cursor_is_created_while_its_projection_is_locked(system, url):
             assert await ask(tables, "SELECT count(*) FROM actorkit_cursor") == [(4,)]
         await loading
         assert await ask(tables, "SELECT count(*) FROM actorkit_cursor") == [(5,)]
-
-
-@on_postgres
-@pytest.mark.parametrize(
-    ("change", "version", "before"),
-    [(admin.rebuild, 1, "DELETE FROM {}"), (admin.accept, 2, "DELETE FROM actorkit_cursor")],
-)
-async def test_a_change_is_refused_if_a_cursor_appears_despite_the_lock(system, url, change, version, before):
-    """Release 0.9.0 creates and moves the first cursor of a shard without any lock that the change holds."""
-    await system.get(Box, "a").put(1)
-    await run(system, url, table())
-    engine = engine_of(url)
-    async with engine.begin() as db:
-        await db.exec_driver_sql("CREATE TABLE items_2 (LIKE items_1 INCLUDING ALL)")
-        edit = {"name": "items", "version": 2, "tables": ["items"], "events": [f"{kept.DECLARED}1"]}
-        await db.execute(kept.STATE.insert(), edit | {"journal": "", "state": "filling", "shown": False})
-
-    async def project_a_new_shard():
-        async with engine.begin() as db:
-            await db.exec_driver_sql("INSERT INTO actorkit_cursor VALUES ('items', 1, 4, 1)")
-            await db.exec_driver_sql("INSERT INTO items_1 VALUES ('new', 1)")
-
-    @event.listens_for(engine.sync_engine, "before_cursor_execute")
-    def interrupt(_connection, _cursor, statement, *_):
-        if statement.startswith(before.format(quoted("items_1"))):
-            await_only(project_a_new_shard())
-
-    with pytest.raises(ConfigurationError, match="shard 4"):
-        async with kept.exclusive(engine) as db:
-            await db.run_sync(change, "items", version)
-    event.remove(engine.sync_engine, "before_cursor_execute", interrupt)
-    async with kept.exclusive(engine) as db:
-        assert (await db.exec_driver_sql("SELECT count(*) FROM items")).scalar() == 2
-        await db.run_sync(change, "items", version)
-    await engine.dispose()
 
 
 @pytest.mark.thorough

@@ -60,6 +60,7 @@ def test_open_runs_of_0_7_0_finish_as_they_would_have(tmp_path):
     assert play(PROJECT, tmp_path, "finish", "changed_rules.py") == [[key], ["expired", "2.66", "went on", "renewed"]]
 
 
+@pytest.mark.old_release
 def test_open_runs_of_0_9_0_finish_as_they_would_have(tmp_path):
     released = unpack_release("0.9.0", tmp_path / "0.9.0")
     effects, phases = play(released, tmp_path, "start", "stricter_rules.py")
@@ -70,14 +71,15 @@ def test_open_runs_of_0_9_0_finish_as_they_would_have(tmp_path):
     assert phases == {"drops": "done", "reuses": "done", "splits": "refused", "abandons": "done"}
 
 
-def test_a_node_of_0_9_0_treats_a_new_run_as_its_own_or_holds_it_for_a_new_node(tmp_path):
-    released = unpack_release("0.9.0", tmp_path / "0.9.0")
-    effects, phases = play(PROJECT, tmp_path, "start", "stricter_rules.py")
+@pytest.mark.parametrize("starts", ["the release", "the working tree"])
+def test_the_previous_release_and_the_working_tree_keep_the_replay_rules_of_each_other(tmp_path, starts):
+    first = unpack_release(PREVIOUS_RELEASE, tmp_path / "released")
+    second = PROJECT
+    if starts == "the working tree":
+        first, second = second, first
+    effects, phases = play(first, tmp_path, "start", "stricter_rules.py")
     assert effects == ["billed"]
     assert phases == {"drops": "held", "reuses": "waiting", "splits": "waiting", "abandons": "waiting"}
-    effects, phases = play(released, tmp_path, "finish", "stricter_rules.py")
-    assert effects == ["shipped"]
-    assert phases == {"drops": "done", "reuses": "done", "splits": "refused", "abandons": "held"}
-    effects, phases = play(PROJECT, tmp_path, "finish", "stricter_rules.py")
+    effects, phases = play(second, tmp_path, "finish", "stricter_rules.py")
     assert effects == ["went on"]
-    assert phases["abandons"] == "done"
+    assert phases == {"drops": "held", "reuses": "held", "splits": "stuck", "abandons": "done"}

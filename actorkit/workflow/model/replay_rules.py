@@ -17,7 +17,6 @@ RULES: Final = 6
    cleanup.
 6. An abandoned start cancels its child. A dropped call, or the start of a finished child of an earlier round, holds the
    run. A step that was rejected in an exception group makes a failing run stuck if its compensation takes a result.
-   A node of 0.9.0 can take such a run over, and lowers its rules to 5. It holds a run that has cancelled such a child.
 """
 COMMON_RULES: Final = 3
 """The rules of releases 0.3.0 to 0.7.0. ``Began`` stores later ones in a field of their own."""

@@ -118,7 +118,7 @@ async def test_a_loop_gets_each_run_once_while_runs_move(system, monkeypatch):
     assert seen == NEWEST_FIRST
 
 
-async def test_a_cursor_has_the_format_of_release_0_9_0(system):
+async def test_a_cursor_has_the_released_format(system):
     first = await system.runs(listed).page(1)
     place = ["", "", to_unix_us(first.runs[0].started_at), "listed/r"]
     assert json.loads(urlsafe_b64decode(first.next + "==")) == place
