@@ -10,8 +10,8 @@
   `SimulatedClusters`, on virtual time. `Probe` is a plain actor that records its messages. `Release` loads another
   release of your application, to test a deploy.
 
-The subpackages are `simulation` (deterministic simulation), `checkers` (checks of recorded histories) and `contract`
-(tests for authors of journal stores, which need pytest-asyncio).
+The subpackages are `simulation` (deterministic simulation) and `checkers` (checks of recorded histories). The module
+`faulty_journal` injects faults into a journal.
 """
 
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters

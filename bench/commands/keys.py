@@ -17,14 +17,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Any, cast
+from typing import Any
 
 import actorkit
 from actorkit import ActorSystem, CallError
 from actorkit._base.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.engine.checks import INT64_MAX
-from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_outcome
 from bench.measure import resident_mib, result, scratch
@@ -55,7 +54,7 @@ async def fill(
     url: str, entities: int, keys: int, *, age: timedelta = timedelta(0), make_key: Callable[[], str] = new_key
 ) -> None:
     """Stores ``keys`` in all. The newest ones have this ``age``."""
-    store = cast("KeptStore", journal_from_url(url))
+    store = journal_from_url(url)
     await store.open(None)
     outcome = encode_outcome(bytes(16), b"\xa0")
     now_us = time.time_ns() // 1000 - age // timedelta(microseconds=1)
@@ -72,7 +71,7 @@ async def fill(
                 for position in range(head + 1, heads[shard] + 1)
                 for key, at_us in [(make_key(), now_us - step_us * (keys // entities - done - position + head))]
             ]
-            await store.add_rows("record", rows)
+            await store.rows.add_rows("record", rows)
     await store.close()
 
 

@@ -20,7 +20,6 @@ import actorkit
 from actorkit import ActorSystem
 from actorkit._base.ids import shard_of
 from actorkit.errors import CallError
-from actorkit.journal.parts import parts_of
 from actorkit.logs import configure
 from bench.pools import Counter
 from bench.postgres.costs import ENTITIES, IN_FLIGHT, WORKLOADS, Operation, server_cpu_s
@@ -59,12 +58,11 @@ async def _load(system: ActorSystem, operation: Operation, seconds: float, in_fl
             await operation(system, next(_numbers))
 
     await asyncio.gather(*(caller() for _ in range(in_flight)))
-    parts = parts_of(system.store)
-    assert parts.browser is not None
-    while (await parts.browser.backlog(0)).messages:
+    store = system.store
+    while (await store.browser.backlog(0)).messages:
         await asyncio.sleep(0.1)
-    if parts.router is not None:
-        await parts.router.sweep()
+    if store.router is not None:
+        await store.router.sweep()
     return next(_numbers) - first - 1
 
 
@@ -200,7 +198,7 @@ async def _scaling(pairs: list[Pair]) -> None:
         ]
         await asyncio.gather(*(stack.enter_async_context(_capped(pair)) for pair in pairs))
         for system in (one, many):
-            standby = parts_of(system.store).standby
+            standby = system.store.standby
             assert standby is not None
             await standby.require_standby(True)
         for name in ("command", "transfer by message"):

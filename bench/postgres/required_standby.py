@@ -19,7 +19,7 @@ async def _measure(pair: Pair, rounds: int) -> dict[str, Any]:
     await pair.synchronous()
     url = f"{pair.primary.url}&schema="
     async with ActorSystem(f"{url}required") as required, ActorSystem(f"{url}plain") as plain:
-        await required.store.require_standby(True)
+        await required.store.standby.require_standby(True)
         ours, theirs = ([system.get(Counter, f"pool-{n}") for n in range(ENTITIES)] for system in (required, plain))
         figures = await interleaved(lambda: commands(ours), lambda: commands(theirs), rounds=rounds)
     question = f"durable commands with a required standby, {IN_FLIGHT:,} in flight, against a plain synchronous one"

@@ -42,7 +42,7 @@ async def _write(path: Path, events: int) -> None:
     """Writes year-old events in bulk. Command ids are random, as real ones are, so they do not compress."""
     store, chosen = SqliteJournal(path), random.Random(1)
     await store.open(None)
-    await store.announce("writer", b"", joins=True)
+    await store.heartbeat("writer", b"", joins=True)
     await store.acquire(range(store.shards), owner="writer")
     codec, time_us = entity_type_of(Stock).codec, time.time_ns() // 1000 - 365 * 86_400_000_000
     streams = [f"{entity_type_of(Stock).name}/{number}" for number in range(events // EVENTS_EACH)]
@@ -54,7 +54,7 @@ async def _write(path: Path, events: int) -> None:
             metadata = encode_metadata(Metadata(chosen.randbytes(16).hex(), "reserve", stamp=time_us))
             batch.append(Append(shard_of(stream, store.shards), 1, stream, sequence, (event,), time_us, metadata))
         assert all(isinstance(each, Appended) for each in await store.append(batch))
-    await store.depart("writer")
+    await store.leave("writer")
     await store.close()
 
 

@@ -81,7 +81,7 @@ async def write(path: Path, events: int, entities: int) -> None:
     """A journal as commands would have written it, since millions of these take minutes."""
     store = SqliteJournal(path)
     await store.open(None)
-    await store.announce("writer", b"", joins=True)
+    await store.heartbeat("writer", b"", joins=True)
     acquired = await store.acquire(range(store.shards), owner="writer")
     epochs = {shard.shard: shard.epoch for shard in acquired if isinstance(shard, Acquired)}
     codec, now_us, chosen = entity_type_of(Stock).codec, time.time_ns() // 1000, random.Random(1)
@@ -94,7 +94,7 @@ async def write(path: Path, events: int, entities: int) -> None:
             batch.append(Append(shard, epochs[shard], stream, sequences[number], one, now_us, _METADATA))
             sequences[number] += 1
         assert all(isinstance(each, Appended) for each in await store.append(batch))
-    await store.depart("writer")
+    await store.leave("writer")
     await store.close()
 
 

@@ -34,7 +34,7 @@ async def sleep(run: Run, seconds: float) -> float:
 async def _write(path: Path) -> None:
     store = SqliteJournal(path)
     await store.open(None)
-    await store.announce("writer", b"", joins=True)
+    await store.heartbeat("writer", b"", joins=True)
     epochs = {
         shard.shard: shard.epoch
         for shard in await store.acquire(range(store.shards), owner="writer")
@@ -57,7 +57,7 @@ async def _write(path: Path) -> None:
             batch.append(Append(shard, epochs[shard], stream, 0, events, now_us, b"", reminders=reminders, run=note))
         results = await store.append(batch)
         assert all(isinstance(each, Appended) for each in results)
-    await store.depart("writer")
+    await store.leave("writer")
     await store.close()
 
 

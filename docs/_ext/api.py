@@ -21,12 +21,12 @@ _WITHOUT_MEMBERS = (
     "MemoryJournal",
     "PostgresJournal",
     "SqliteJournal",
-    "JournalSpec",
+    "Store",
     "MemberCommand",
     "Override",
     "SchedulePlan",
 )
-"""Programs only pass these on or subclass them. The protocols describe the methods of the stores."""
+"""Programs only pass these on or subclass them."""
 _RETURNED = (
     "You get these objects from the API and never import them. For example, `self.context` in a handler is an "
     "`EntityContext`, and `pool.reserve` is a `Method`."
@@ -174,7 +174,7 @@ def _members(cls: Definition, exported: set[ast.stmt]) -> dict[str, list[Definit
     """Return the members of a class, with those of the base classes that have no entry of their own."""
     members: dict[str, list[Definition]] = {}
     for base in _bases(cls):
-        if base.node not in exported and not base.node.name.startswith("_"):
+        if base.node not in exported and not base.node.name.startswith("_") and not _is_hidden([base]):
             members |= _members(base, exported)
     own = definitions(cls.module, cls.node.body)
     for constructor in own.get("__init__", ()):

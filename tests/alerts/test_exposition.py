@@ -95,8 +95,8 @@ async def test_frequent_scrapes_rarely_read_the_journal_and_no_scrape_reads_noth
     journal.on_read = lambda name: reads.update([name])
     metrics = NodeMetrics(await actor_system(AlertTill, journal=journal))
     await asyncio.sleep(600)
-    assert reads["read_refused"] == 0
+    assert reads["read_rejected"] == 0
     for _ in range(55):
         exposition(metrics)
         await asyncio.sleep(1)
-    assert reads["read_refused"] == 6
+    assert reads["read_rejected"] == 6

@@ -359,8 +359,8 @@ async def test_a_dead_letter_alerts_until_it_is_resolved(prometheus, start, jour
     await prometheus.passes(12)
     prometheus.firing("MessagesDeadLettered")
     defects.clear()
-    (letter,) = await journal.read_refused(after=0, limit=2)
-    await journal.retry_refused(letter.id)
+    (letter,) = await journal.read_rejected(after=0, limit=2)
+    await journal.retry_rejected(letter.id)
     await prometheus.passes(1)
     prometheus.firing()
 

@@ -10,7 +10,8 @@ from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, appli
 from actorkit.cli.main import main
 from actorkit.clock import SystemClock
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.removal import Removal, gaps_of
+from actorkit.journal.records import Removal
+from actorkit.journal.removal import gaps_of
 from actorkit.journal.urls import journal_from_url
 
 SHARDS = 2

@@ -55,7 +55,6 @@ def audit_journal(contents: Contents, *, keys_window_us: int | None = None) -> l
 
 def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Iterator[Violation]:
     subject = f"shard {shard}"
-    gapless = contents.capabilities.gapless_positions
     position, epoch, gaps = 0, 1, Gaps(contents.gaps)
     for record in log:
         where = f"position {record.position} ({record.stream}, event {record.sequence})"
@@ -63,7 +62,7 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
             yield Violation("F", subject, f"{where} claims to belong to shard {record.shard}")
         if record.position <= position:
             yield Violation("F", subject, f"{where} comes after position {position}")
-        elif gapless and record.position != position + 1 and gaps.first_lost(shard, position, record.position - 1):
+        elif record.position != position + 1 and gaps.first_lost(shard, position, record.position - 1):
             yield Violation(
                 "F", subject, f"{where} comes after position {position}, so the records between them are lost"
             )

@@ -176,13 +176,6 @@ def test_a_stream_in_the_wrong_shard_is_found() -> None:
     assert f"belongs to shard {HOME}" in told(audit_journal(found))
 
 
-def test_positions_may_have_holes_where_the_engine_says_so() -> None:
-    holes = msgspec.structs.replace(CAPABILITIES, gapless_positions=False)
-    records = [msgspec.structs.replace(each, position=each.position * 7) for each in RIGHT]
-    assert audit_journal(contents(*records, capabilities=holes)) == []
-    assert audit_journal(contents(*records)) != []
-
-
 def test_messages_alone_may_be_older_than_the_event_before_them() -> None:
     assert audit_journal(contents(*RIGHT, record(5, 0, outcome=None, time_us=0))) == []
 

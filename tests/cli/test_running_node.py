@@ -251,7 +251,7 @@ def boxes(tmp_path: Path) -> ActorSystem:
 
 async def refused_by_boxes(system: ActorSystem, count: int) -> None:
     async with asyncio.timeout(60):
-        while len(await system.store.read_refused(after=0, limit=99)) < count:
+        while len(await system.store.read_rejected(after=0, limit=99)) < count:
             await asyncio.sleep(0.01)
 
 

@@ -16,7 +16,7 @@ def test_a_client_removes_no_member_before_the_lease_of_the_nodes_has_ended():
 
     def beat(core, now_s):
         heartbeat = core.heartbeat(now_s)
-        request = store.announce(heartbeat.member, heartbeat.record, joins=heartbeat.joins, gone=heartbeat.gone)
+        request = store.heartbeat(heartbeat.member, heartbeat.record, joins=heartbeat.joins, gone=heartbeat.gone)
         core.answered(now_s, now(request))
         return [each.node.name for each in core.members]
 

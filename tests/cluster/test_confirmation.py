@@ -34,13 +34,13 @@ class Store(MemoryJournal):
         self.asked: list[float] = []
         self.is_away = False
 
-    async def announce(self, *args: Any, **how: Any) -> Any:
+    async def heartbeat(self, *args: Any, **how: Any) -> Any:
         self.asked.append(asyncio.get_running_loop().time())
         if self.is_away:
             raise JournalUnavailable("it is away")
         until_done_s, until_answered_s = self.delays.popleft() if self.delays else (0.0, 0.0)
         await asyncio.sleep(until_done_s)
-        answer = await super().announce(*args, **how)
+        answer = await super().heartbeat(*args, **how)
         await asyncio.sleep(until_answered_s)
         return answer
 
@@ -99,7 +99,7 @@ async def test_one_that_was_taken_for_gone_is_no_member_until_it_has_joined_agai
     cluster: Cluster, store: Store
 ) -> None:
     former = cluster.owner
-    await store.depart(former)
+    await store.leave(former)
     cluster.look()
     await spin_until(lambda: cluster.owner != former)
     assert not cluster.valid()
@@ -130,15 +130,15 @@ async def test_a_late_answer_counts_from_when_it_was_asked_for(cluster: Cluster,
 
 
 async def test_heartbeats_do_not_pile_up_behind_the_lock_of_their_row(cluster: Cluster, store: Store) -> None:
-    announce = store.announce
+    heartbeat = store.heartbeat
     row = asyncio.Lock()
 
     async def commit_slowly(*args: Any, **how: Any) -> Any:
         async with row:
             await asyncio.sleep(1.2)
-            return await announce(*args, **how)
+            return await heartbeat(*args, **how)
 
-    store.announce = commit_slowly
+    store.heartbeat = commit_slowly
     store.asked.clear()
     for _ in range(600):
         await asyncio.sleep(0.1)
@@ -149,8 +149,8 @@ async def test_heartbeats_do_not_pile_up_behind_the_lock_of_their_row(cluster: C
 @pytest.mark.verifies("P5")
 async def test_a_late_copy_of_the_first_heartbeat_does_not_hide_a_removal(cluster: Cluster, store: Store) -> None:
     former = cluster.owner
-    await store.depart(former)
-    await store.announce(former, b"", joins=True)
+    await store.leave(former)
+    await store.heartbeat(former, b"", joins=True)
     await asyncio.sleep(2)
     assert cluster.owner not in ("", former)
 
@@ -158,13 +158,13 @@ async def test_a_late_copy_of_the_first_heartbeat_does_not_hide_a_removal(cluste
 async def test_a_task_reads_the_claims_of_others_after_its_own_is_stored(cluster: Cluster, store: Store) -> None:
     """Two nodes that read before their claims are stored would both run the task."""
     events = []
-    announce = store.announce
+    heartbeat = store.heartbeat
 
     async def record_claims(member: str, record: bytes, **how: Any) -> Any:
         is_claim = b"starting" in record
         if is_claim:
             events.append("sent")
-        answer = await announce(member, record, **how)
+        answer = await heartbeat(member, record, **how)
         if is_claim:
             events.append("stored")
         return answer
@@ -172,7 +172,7 @@ async def test_a_task_reads_the_claims_of_others_after_its_own_is_stored(cluster
     async def task(fence: int) -> None:
         events.append("started")
 
-    store.announce = record_claims
+    store.heartbeat = record_claims
     store.asked.clear()
     store.delays.extend([(0.0, 1.5), (0.0, 0.6)])
     await spin_until(lambda: len(store.asked) == 2)

@@ -176,7 +176,7 @@ def test_what_changes_while_an_answer_is_on_its_way_is_looked_at_at_once() -> No
     core = village.villagers["a"].core
     village.villagers["a"].asking = True  # From here on the test does it.
     said = core.heartbeat(village.now_s)
-    present = now(village.store.announce(said.member, said.record))
+    present = now(village.store.heartbeat(said.member, said.record))
     core.refresh(village.now_s)
     core.answered(village.now_s + 0.01, present)
     assert core.wake_s <= village.now_s + 0.02

@@ -197,7 +197,7 @@ def stale_answers(seed):
         answer = world.store._answer
 
         def answer_late(request, result):
-            is_last = request.method == "announce" and request.connection.node == owner.name
+            is_last = request.method == "heartbeat" and request.connection.node == owner.name
             if is_last:
                 request.answer_delay_s = 2.7
             answer(request, result)

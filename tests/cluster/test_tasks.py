@@ -302,17 +302,10 @@ def test_invalid_tasks_are_refused(tasks, words):
         ActorSystem(tasks=tasks)
 
 
-async def test_a_store_without_fences_is_refused(actor_system):
-    journal = MemoryJournal()
-    journal.keeps_fences = False
-    with pytest.raises(ConfigurationError, match="Fences"):
-        await actor_system(TaskTally, journal=journal, tasks=[idle])
-
-
 async def test_a_journal_that_gives_no_fence_is_no_error_of_the_task(actor_system):
     journal, watch = FaultyJournal(MemoryJournal()), Watch()
     faults = [JournalUnavailable("The disk is full.")]
-    journal.on_read = lambda name: faults.pop() if faults and name == "fences.next_fence" else None
+    journal.on_read = lambda name: faults.pop() if faults and name == "next_fence" else None
     with capture_logs() as logs:
         await actor_system(TaskTally, journal=journal, tasks=[watch.task])
         await watch.first()

@@ -157,14 +157,14 @@ class Village:
         villager.asking = False
         if not self.store_up or not villager.running or core is not villager.core:
             return
-        present = now(self.store.announce(said.member, said.record, joins=said.joins, gone=said.gone))
+        present = now(self.store.heartbeat(said.member, said.record, joins=said.joins, gone=said.gone))
         core.answered(self.now_s, present)
         if core.exclusion_reason is None:
             villager.valid_until_s = asked_s + SETTINGS.lease_s * (1 - SETTINGS.clock_rate_error)
         else:
             villager.excluded.append(core.exclusion_reason)
             villager.valid_until_s = 0.0
-            now(self.store.depart(said.member))
+            now(self.store.leave(said.member))
             villager.core = villager.born()
         if said.is_news:
             for there in villager.connected:

@@ -41,7 +41,6 @@ PUBLIC_MODULES = (
     "actorkit.journal.memory",
     "actorkit.journal.postgres",
     "actorkit.journal.protocols",
-    "actorkit.journal.removal",
     "actorkit.journal.urls",
     "actorkit.journal.settings",
     "actorkit.journal.sqlite",
@@ -59,7 +58,7 @@ PUBLIC_MODULES = (
     "actorkit.sql",
     "actorkit.testing",
     "actorkit.testing.checkers",
-    "actorkit.testing.contract",
+    "actorkit.testing.faulty_journal",
     "actorkit.testing.simulation",
     "actorkit.workers",
 )

@@ -12,7 +12,6 @@ from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventMismatch
 from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import parts_of
 from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old, opened, stop_old
 from tests.processes.freezing import freeze
@@ -118,11 +117,11 @@ def test_an_old_node_with_a_long_lease_counts_as_running_between_its_heartbeats(
         journal = MemoryJournal()
         await journal.open(4)
         record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "60"})
-        await journal.announce("old#1", record, joins=True)
+        await journal.heartbeat("old#1", record, joins=True)
         starting = asyncio.create_task(ActorSystem(journal).start())
         await asyncio.sleep(20)
         assert await journal.features() == set()
-        await journal.announce("old#1", record)
+        await journal.heartbeat("old#1", record)
         with pytest.raises(ConfigurationError, match=r"0\.9\.0"):
             await starting
 
@@ -137,8 +136,8 @@ async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path,
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store:
         record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "0.3"})
-        await store.announce("old#1", record, joins=True)
-        await store.announce("previous#1", heartbeat_of(PREVIOUS_RELEASE, *SUPPORTED.values()), joins=True)
+        await store.heartbeat("old#1", record, joins=True)
+        await store.heartbeat("previous#1", heartbeat_of(PREVIOUS_RELEASE, *SUPPORTED.values()), joins=True)
         async with ActorSystem(url):
             assert "release_0_10" in await store.features()
-            assert "old#1" in [each.member for each in await parts_of(store).members.list_members()]
+            assert "old#1" in [each.member for each in await store.list_members()]

@@ -12,7 +12,6 @@ from actorkit._base.ids import NodeId
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.engine.features import SUPPORTED
-from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres.connections import Unstorable
 from actorkit.journal.records import Acquired
 from actorkit.journal.sqlite.backup import back_up, restore
@@ -144,18 +143,6 @@ class Till(PersistentActor[Balance, Moved]):
         return self.state.cents
 
 
-class Wrapper:
-    """A user's store that was written for release 0.2.0, so it passes on only the flat methods."""
-
-    def __init__(self, inner):
-        self._inner = inner
-
-    def __getattr__(self, name):
-        if name in ("own_parts", "is_composed", "keeps_promises"):
-            raise AttributeError(name)
-        return getattr(self._inner, name)
-
-
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
     """The releases that transactions lock out."""
@@ -210,14 +197,14 @@ async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, featur
     async with opened(url) as store:
         for version in RELEASES:
             if version in locked_out:
-                await store.announce(version, record_of(version), joins=True)
+                await store.heartbeat(version, record_of(version), joins=True)
         await store.use_feature(feature)
         for shard, version in enumerate([*RELEASES, "current"]):
             if version in locked_out:
                 with pytest.raises(JournalError, match="upgrade this node"):
                     await store.acquire([shard], owner=version)
             else:
-                await store.announce(version, record_of(version), joins=True)
+                await store.heartbeat(version, record_of(version), joins=True)
                 assert await store.acquire([shard], owner=version) == [Acquired(shard, 1, 0)]
 
 
@@ -228,20 +215,20 @@ async def test_a_feature_of_a_later_release_locks_this_one_out_without_new_trigg
     monkeypatch.setattr("actorkit.journal.engine.features.get_args", lambda _: ("compact",))
     async with opened(url) as store:
         await store.use_feature("compact")
-        await store.announce("later#1", msgspec.msgpack.encode((later, {})), joins=True)
+        await store.heartbeat("later#1", msgspec.msgpack.encode((later, {})), joins=True)
         with pytest.raises((JournalError, Unstorable), match="upgrade this node"):
-            await store.announce("current#1", record_of("current"), joins=True)
+            await store.heartbeat("current#1", record_of("current"), joins=True)
 
 
 async def test_a_silent_old_node_counts_as_running_until_its_cluster_removes_it(tmp_path, quick_polls):
     """Its heartbeats may be far apart, because the length of the lease is a setting."""
     async with opened(f"sqlite:///{tmp_path}/journal.db") as store:
-        await store.announce("old#1", record_of("0.2.0"), joins=True)
-        await store.announce("new#1", record_of("current"), joins=True)
+        await store.heartbeat("old#1", record_of("0.2.0"), joins=True)
+        await store.heartbeat("new#1", record_of("current"), joins=True)
         with pytest.raises(ConfigurationError, match=r"transactions.*old#1"):
             await store.use_feature("transactions")
         assert await store.features() == set()
-        await store.announce("new#1", record_of("current"), gone=[("old#1", 1)])
+        await store.heartbeat("new#1", record_of("current"), gone=[("old#1", 1)])
         await store.use_feature("transactions")
         assert await store.features() == {"transactions"}
 
@@ -249,30 +236,11 @@ async def test_a_silent_old_node_counts_as_running_until_its_cluster_removes_it(
 async def test_a_locked_out_node_that_is_still_listed_does_not_hold_up_another_process(tmp_path, quick_polls):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store, opened(url) as other:
-        await store.announce("old#1", record_of("0.2.0"), joins=True)
+        await store.heartbeat("old#1", record_of("0.2.0"), joins=True)
         await store.use_feature("transactions")
-        await other.announce("new#1", record_of("current"), joins=True)
+        await other.heartbeat("new#1", record_of("current"), joins=True)
         await other.use_feature("transactions")
-        assert [each.member for each in await parts_of(other).members.list_members()] == ["old#1", "new#1"]
-
-
-@pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
-async def test_a_node_whose_store_lacks_promises_is_treated_like_an_old_node(url, quick_polls):
-    async with opened(url) as store:
-        async with ActorSystem(Wrapper(journal_from_url(url)), name="wrapped") as system:
-            await system.served()
-            (record,) = [each.record for each in await parts_of(store).members.list_members()]
-            await store.announce("new#1", record_of("current"), joins=True)
-            with pytest.raises(ConfigurationError, match=r"transactions.*wrapped#"):
-                await store.use_feature("transactions")
-            await store.depart("new#1")
-            await system.store.use_feature("packing")
-        await store.announce("paused#1", record, joins=True)
-        await store.use_feature("transactions")
-        with pytest.raises(JournalError, match="store lacks"):
-            await store.acquire([0], owner="paused#1")
-    with pytest.raises(ConfigurationError, match=r"transactions.*Wrapper.*Promises"):
-        await ActorSystem(Wrapper(journal_from_url(url))).start()
+        assert [each.member for each in await other.list_members()] == ["old#1", "new#1"]
 
 
 @pytest.mark.old_release
@@ -281,12 +249,12 @@ async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, versi
     async with old(releases[version], OLD_STEPS, url) as node, opened(url) as store:
         assert node.ready, node.said
         await store.use_feature("transactions")
-        assert [each.member for each in await parts_of(store).members.list_members()] == ["old#1"]
+        assert [each.member for each in await store.list_members()] == ["old#1"]
         node.stdin.close()
         refused = [line for line in (await node.stdout.read()).decode().splitlines() if line.startswith("refused")]
         assert refused == [f"refused: {step} True" for step in ("free shard", "own shard", "heartbeat", "join")]
         assert [(each.owner, each.epoch) for each in await store.status([0, 1])] == [("", 1), ("", 0)]
-        assert await parts_of(store).members.list_members() == []
+        assert await store.list_members() == []
 
 
 @pytest.mark.old_release
@@ -342,7 +310,7 @@ async def test_an_old_client_is_treated_like_an_old_node(releases, tmp_path):
     async with opened(url) as store:
         async with old(releases["0.2.0"], OLD_CLIENT, url) as client:
             assert client.ready, client.said
-            await until(parts_of(store).members.list_members, "the client has joined")
+            await until(store.list_members, "the client has joined")
             with pytest.raises(ConfigurationError, match="clients of an older release"):
                 await store.use_feature("transactions")
         await store.use_feature("transactions")
@@ -391,7 +359,7 @@ async def test_the_mark_is_written_again_on_a_standby_that_lacks_it(releases):
 
             async def joins():
                 try:
-                    return await store.announce("new#1", record_of("current"), joins=True)
+                    return await store.heartbeat("new#1", record_of("current"), joins=True)
                 except JournalError:
                     return None
 

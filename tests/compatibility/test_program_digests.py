@@ -1,8 +1,10 @@
 """An upgrade of actorkit alone leaves a program known to its journal, and so does the rollback."""
 
 import os
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,6 @@ pytestmark = pytest.mark.slow
 PROGRAM = """
 import asyncio, sys
 from actorkit import ActorSystem, Run, step, workflow
-from actorkit.journal.parts import parts_of
 
 @step
 async def double(number: int) -> int:
@@ -27,8 +28,6 @@ async def doubling(run: Run, number: int) -> int:
 async def main():
     async with ActorSystem(sys.argv[1], operations="") as system:
         assert await system.get(doubling, sys.argv[2])(2) == await system.get(double, sys.argv[2])(2) == 4
-        stored = await parts_of(system.store).schemas.read_schemas()
-        print(len({entry.partition(":")[0] for entry in stored.releases}))
 
 asyncio.run(main())
 """
@@ -38,7 +37,9 @@ asyncio.run(main())
 def test_a_program_with_a_workflow_keeps_its_digest(release, tmp_path):
     def programs_known(tree, id):
         command = [sys.executable, "-P", "-c", PROGRAM, f"sqlite:///{tmp_path}/journal.db", id]
-        return int(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(tree)}, text=True))
+        subprocess.run(command, env=os.environ | {"PYTHONPATH": str(tree)}, check=True)
+        with closing(sqlite3.connect(tmp_path / "journal.db")) as db:
+            return len({entry.partition(":")[0] for (entry,) in db.execute("SELECT digest FROM release")})
 
     released = unpack_release(release, tmp_path / release)
     assert programs_known(released, "before") == 1

@@ -11,8 +11,8 @@ from types import FrameType
 from typing import Any
 
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import WRITES
 from actorkit.testing import ActorSystems
+from actorkit.testing.simulation.store import WRITES
 from tests.costs.scenarios import Scenario
 from tests.support.watching import no_time_to_watch
 

@@ -4,7 +4,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
-from actorkit.journal.parts import parts_of
 
 
 @pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
@@ -19,11 +18,3 @@ async def test_only_the_start_that_creates_a_journal_logs_that(engine, tmp_path,
     [created] = [each for each in logs if each["event"] == "journal.created"]
     assert "shop" in created["place"]
     assert "hidden" not in str(created)
-
-
-def test_a_proxy_that_answers_every_name_has_created_no_journal():
-    class Remote:
-        def __getattr__(self, name):
-            return lambda *args, **options: None
-
-    assert parts_of(Remote()).created_place == ""

@@ -71,7 +71,7 @@ async def test_a_damaged_call_fails_verify_and_becomes_a_dead_letter(tmp_path, m
     clock = MovableClock()
     clock.skip(hours=2)
     async with ActorSystem(url, clock=clock) as system:
-        await until(lambda: system.store.read_refused(after=0, limit=1))
+        await until(lambda: system.store.read_rejected(after=0, limit=1))
         await until(system.get(Payee, "ann").total)
         assert await system.get(Payee, "ann").total() == 7
         (letter,) = [each async for each in rejected_messages(system.store)]

@@ -18,15 +18,17 @@ class FailingStore(MemoryJournal):
         self.errors = list(errors)
         self.asked: list[str] = []
 
-    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
-        self.asked.append(snapshot.stream)
+    async def save_snapshots(self, snapshots, *, keep):
+        self.asked += [each.stream for each in snapshots]
         if self.errors:
             raise self.errors.pop(0)
-        await super().save_snapshot(snapshot, keep=keep)
+        await super().save_snapshots(snapshots, keep=keep)
 
 
-async def saved(store: FailingStore) -> tuple[SnapshotWriter, list[JournalFailed]]:
-    """Three snapshots, and what reached ``fatal``."""
+async def saved(store: FailingStore, monkeypatch) -> tuple[SnapshotWriter, list[JournalFailed]]:
+    """Three snapshots, each in a group of its own, and what reached ``fatal``."""
+    monkeypatch.setattr("actorkit.persistence.recovering.snapshot_writer.GROUP_MAX", 1)
+    monkeypatch.setattr("actorkit.persistence.recovering.snapshot_writer._GATHER_S", 0)
     await store.open(4)
     fatal: list[JournalFailed] = []
     writer = SnapshotWriter(store, PersistenceSettings(snapshots_keep=1), fatal=fatal.append)
@@ -37,15 +39,15 @@ async def saved(store: FailingStore) -> tuple[SnapshotWriter, list[JournalFailed
     return writer, fatal
 
 
-async def test_a_snapshot_that_cannot_be_saved_is_dropped() -> None:
-    writer, fatal = await saved(FailingStore(JournalUnavailable("locked")))
+async def test_a_snapshot_that_cannot_be_saved_is_dropped(monkeypatch) -> None:
+    writer, fatal = await saved(FailingStore(JournalUnavailable("locked")), monkeypatch)
     assert (writer.saved, writer.failed, fatal) == (2, 1, [])
 
 
-async def test_a_failed_sync_of_a_snapshot_is_fatal() -> None:
+async def test_a_failed_sync_of_a_snapshot_is_fatal(monkeypatch) -> None:
     failure = JournalFailed("fsync: input/output error")
     store = FailingStore(failure)
-    writer, fatal = await saved(store)
+    writer, fatal = await saved(store, monkeypatch)
     assert fatal == [failure]
     assert store.asked == ["pool/a"]
     assert (writer.saved, writer.failed) == (0, 1)

@@ -25,4 +25,4 @@ async def finish(system, runs):
     await asyncio.gather(*(run.result() for run in runs))
     await asyncio.sleep(2)
     assert await counts(system) == (0, 0)
-    assert await system.store.read_refused(after=0, limit=1) == []
+    assert await system.store.read_rejected(after=0, limit=1) == []

@@ -1,4 +1,4 @@
-"""Only ``actorkit.journal.parts`` finds out which parts a store has."""
+"""Every member of a store is required, so no module finds out what kind of store it has."""
 
 import ast
 import re
@@ -10,17 +10,17 @@ import pytest
 pytestmark = pytest.mark.thorough
 
 PACKAGE = Path(__file__).parents[2] / "actorkit"
-MAY_PROBE = {"journal/parts.py", "testing/forwarding.py"}
-"""The interceptor asks ``parts_of`` by the name of a part."""
+MAY_PROBE = {"_node/assembly.py", "journal/store.py"}
+"""The first refuses an object that lacks a member, and the second delegates to the parts."""
 
 STORE = re.compile(r"(store|journal)$")
-STORE_CLASS = re.compile(r"\b(\w*Store|\w*Journal|Inbox|Standby|Maintenance|LocalFile|ArchiveReader)\b")
+STORE_CLASS = re.compile(r"\b(\w*Store|\w*Journal|Inbox|Standby|LocalFile|ArchiveReader)\b")
 
 
 def probes(source: str) -> Iterator[str]:
     """Yield the expressions that inspect a store, bypass its overrides, or list members by a nameless heartbeat."""
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Attribute) and node.attr == "own_parts" and ast.unparse(node.value) != "self":
+        if isinstance(node, ast.Attribute) and node.attr == "parts" and STORE.search(ast.unparse(node.value)):
             yield ast.unparse(node)
         if not isinstance(node, ast.Call) or not node.args:
             continue
@@ -28,7 +28,7 @@ def probes(source: str) -> Iterator[str]:
         if (
             (name in ("getattr", "hasattr", "vars") and STORE.search(ast.unparse(node.args[0])))
             or (name in ("isinstance", "issubclass") and STORE_CLASS.search(ast.unparse(node.args[1])))
-            or (name in ("announce", "heartbeat") and ast.unparse(node.args[0]) == "''")
+            or (name == "heartbeat" and ast.unparse(node.args[0]) == "''")
         ):
             yield ast.unparse(node)
 
@@ -40,7 +40,7 @@ def test_no_other_module_probes_a_store() -> None:
         if (name := file.relative_to(PACKAGE).as_posix()) not in MAY_PROBE
         for probe in probes(file.read_text(encoding="utf-8"))
     ]
-    assert found == [], "Ask parts_of(store) instead."
+    assert found == [], "Add the member to Store instead."
 
 
 @pytest.mark.parametrize(
@@ -48,9 +48,9 @@ def test_no_other_module_probes_a_store() -> None:
     [
         "getattr(self._store, 'archive', None)",
         "hasattr(journal, 'browser')",
-        "isinstance(source, InboxStore | SqliteJournal)",
-        "store.announce('', b'')",
-        "store.own_parts",
+        "isinstance(source, MemoryJournal | SqliteJournal)",
+        "store.heartbeat('', b'')",
+        "store.parts",
     ],
 )
 def test_each_kind_of_probe_is_found(source: str) -> None:

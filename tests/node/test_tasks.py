@@ -152,7 +152,7 @@ async def test_a_task_that_only_its_owner_knows_is_not_collected_as_garbage(task
 
 
 class Broken(ForwardingStore):
-    """A custom store that lets an ``OSError`` escape from the method ``broken``."""
+    """A store that lets an ``OSError`` escape from the method ``broken``."""
 
     broken = ""
     errors = 0

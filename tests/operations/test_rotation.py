@@ -5,7 +5,6 @@ import pytest
 from actorkit import ActorSystem
 from actorkit._node.admin.ports import ask_node, operations_session
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.parts import parts_of
 from actorkit.operations import guard
 from actorkit.operations.members import members_of
 from tests.operations.notes import ask, node
@@ -50,7 +49,7 @@ async def test_a_running_node_takes_the_new_token_and_ends_old_sign_ins(url):
         assert (await ask(address, "/console/entities", cookie)).status == 200
 
         new = await token_of(url, "--rotate")
-        await until(lambda: parts_of(system.store).token_salt.last_read)
+        await until(lambda: system.store.last_salt)
         assert await token_of(url) == new
         assert await status_with(new) == 200
         assert await status_with(old) == 401
@@ -70,6 +69,6 @@ async def test_the_token_stays_valid_while_the_journal_is_away(tmp_path, monkeyp
         raise JournalUnavailable("down")
 
     async with node(tmp_path) as started:
-        monkeypatch.setattr(parts_of(started.system.store).token_salt, "read_salt", fail)
+        monkeypatch.setattr(started.system.store, "read_salt", fail)
         await until(lambda: len(attempts) > 1)
         assert (await ask(started.address, "/cluster/members", started.bearer)).status == 200

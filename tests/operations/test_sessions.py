@@ -9,7 +9,6 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.parts import parts_of
 from actorkit.operations import guard
 from actorkit.operations.access import rotate_token
 from tests.operations.notes import PRIVATE, Note, ask, node
@@ -118,19 +117,17 @@ async def test_a_sign_out_is_stored_once_the_journal_is_back(tmp_path, monkeypat
 
     async with AsyncExitStack() as stack:
         system, address, link = await start_on_a_terminal(stack, f"sqlite:///{tmp_path}/journal.db")
-        part = parts_of(system.store).token_salt
         cookie = cookie_of(await ask(address, link))
         with monkeypatch.context() as outage:
-            outage.setattr(part, "read_sign_outs", fail)
+            outage.setattr(system.store, "read_sign_outs", fail)
             assert (await ask(address, "/console/sign-out", cookie, "POST")).status == 503
             assert await is_refused(address, cookie)
-        await until(part.read_sign_outs)
+        await until(system.store.read_sign_outs)
 
 
 @pytest.mark.thorough
 async def test_expired_sign_outs_are_removed(journal):
     async with ActorSystem(journal, shards=1) as system:
-        part = parts_of(system.store).token_salt
-        await part.add_sign_out("old", 100, now_s=50)
-        await part.add_sign_out("new", 200, now_s=100)
-        assert await part.read_sign_outs() == {"new": 200}
+        await system.store.add_sign_out("old", 100, now_s=50)
+        await system.store.add_sign_out("new", 200, now_s=100)
+        assert await system.store.read_sign_outs() == {"new": 200}

@@ -94,7 +94,7 @@ async def opened(url, **options):
 
 async def write(store, number, **what):
     """Store one record in a partition, and return its position."""
-    await store.announce("me", b"", joins=True)
+    await store.heartbeat("me", b"", joins=True)
     (lease,) = await store.acquire([number], owner="me")
     stream = f"purse/{id_in(number, store.shards)}"
     what = what or {"key": "k", "outcome": b"o"}

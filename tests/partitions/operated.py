@@ -19,10 +19,10 @@ class Database(ForwardingStore):
     fails_at = ""
     """The database goes down at the next call of this method."""
 
-    async def open(self, shards):
+    async def open(self, shards, **options):
         if self.fault == "down":
             raise JournalUnavailable("Connection refused.")
-        await self.inner.open(shards)
+        await self.inner.open(shards, **options)
 
     async def _forward(self, method, /, *args, **options):
         if method == self.fails_at:

@@ -12,7 +12,6 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import move_archive
 from actorkit.journal.partitioned.groups import partial_reads
-from actorkit.journal.parts import parts_of
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from tests.replication.kit import cli
@@ -74,8 +73,8 @@ async def test_all_partitions_are_archived_cleaned_packed_measured_and_copied(ur
         assert await store.count_runs() == {}
         cleanup = (await archive(store)).cleanup
         assert (cleanup.problems, cleanup.replaced_segments, cleanup.deleted_files) == ([], 6, 6)
-        for partition in parts_of(store).router.partitions.all:
-            assert await partition.parts.gap_tables.pages([(0, 1 << 62)], limit=1)
+        for partition in store.router.partitions.all:
+            assert await partition.store.gap_tables.pages([(0, 1 << 62)], limit=1)
         await copy(store, in_use=False)
     assert len(list((tmp_path / "archive/notes/journals").iterdir())) == 1
     for command in ("compact", "pack-gaps", "verify", "check"):
@@ -109,7 +108,7 @@ async def test_a_silent_partition_loses_no_segment_to_a_cleanup_or_an_interrupte
     old, new = tmp_path / "old", tmp_path / "new"
     async with opened(url) as store:
         await archive(store, to=old)
-        files, index = sorted(old.rglob("*")), parts_of(store).router.partitions.all[1].parts.archive.index
+        files, index = sorted(old.rglob("*")), store.router.partitions.all[1].store.archive.index
         with monkeypatch.context() as patch, partial_reads():
             patch.setattr(index, "segments", unavailable)
             assert "Partition 1" in (await archive(store, delete_unlisted=True)).cleanup.problems[0]

@@ -11,7 +11,6 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.notes import DECISION, INTENT, RECEIPT
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
-from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.records import (
     ANY,
@@ -49,9 +48,9 @@ async def router(request, monkeypatch):
     else:
         store = PostgresJournal(journal_in_schemas(request.getfixturevalue("postgres"), 2, shards=SHARDS))
     await store.open(SHARDS)
-    await store.announce("a", b"", joins=True)
+    await store.heartbeat("a", b"", joins=True)
     await store.acquire(range(SHARDS), owner="a")
-    yield parts_of(store).router
+    yield store.router
     await store.close()
 
 
@@ -89,11 +88,11 @@ def cut_off(router, monkeypatch, number):
 async def test_a_message_is_handled_once_before_and_after_its_receipt_is_swept(router, sender):
     (handled,) = await send(router, 1, sender)
     asked = [replace(handled.settles, receiver=HERE)]
-    assert await router.unsettled(asked) == [True]
+    assert await router.unacknowledged(asked) == [True]
     assert await results(router, handled, handled) == [Appended, Gone]
     for _ in range(2):
         assert await results(router, handled) == [Gone]
-        assert await router.unsettled(asked) == [False]
+        assert await router.unacknowledged(asked) == [False]
         await router.sweep()
     assert await waiting(router) == await notes(router, RECEIPT) == []
 
@@ -127,7 +126,7 @@ async def test_a_sweep_takes_one_commit_at_each_sender_however_many_partitions_h
 
     router = PartitionedStore([Partition(n, Counting()) for n in range(SHARDS)])
     await router.open(SHARDS)
-    await router.announce("a", b"", joins=True)
+    await router.heartbeat("a", b"", joins=True)
     await router.acquire(range(SHARDS), owner="a")
     for sender, receiver in permutations(map(stream_in, range(SHARDS)), 2):
         await router.append(await send(router, 1, sender, receiver))
@@ -141,9 +140,9 @@ async def test_an_old_rejection_does_not_apply_to_the_retry(router):
     await router.append([replace(first, settles=replace(first.settles, refusal=b"no"))])
     receipts = await notes(router, RECEIPT)
     await router.sweep()
-    (letter,) = await router.read_refused(after=0, limit=10)
+    (letter,) = await router.read_rejected(after=0, limit=10)
     assert (letter.sender, letter.target, letter.call, letter.refusal) == (THERE, HERE, b"call", b"no")
-    assert await router.retry_refused(letter.id)
+    assert await router.retry_rejected(letter.id)
     await router.messages.needless(router.partitions.all[1], receipts)  # by a node that was paused
     (number,) = await waiting(router)
     again = append(HERE, settles=Settlement(THERE, number))
@@ -154,8 +153,8 @@ async def test_a_retried_reminder_of_an_entity_named_inbox_is_handled_in_its_own
     stream = stream_in(1, "inbox")
     rejected = append(stream, settles=Settlement(stream, 5, "tidy", b"no"))
     await router.append([append(stream, reminders=(Reminder("tidy", 5, b"call"),)), rejected])
-    (letter,) = await router.read_refused(after=0, limit=10)
-    await router.retry_refused(letter.id)
+    (letter,) = await router.read_rejected(after=0, limit=10)
+    await router.retry_rejected(letter.id)
     (number,) = await waiting(router)
     assert await results(router, append(stream, settles=Settlement(stream, number))) == [Appended]
     assert await waiting(router) == []
@@ -205,9 +204,9 @@ async def test_withdrawing_an_intent_leaves_that_of_the_next_transaction(router)
 
 
 async def test_a_late_acquisition_fences_nobody(router):
-    await router.announce("b", b"", joins=True)
+    await router.heartbeat("b", b"", joins=True)
     assert await router.acquire([1], owner="b") == [Held(1, 1, "a")]
-    await router.depart("a")
+    await router.leave("a")
     assert await router.acquire([1], owner="b") == [Acquired(1, 2, 0)]
-    assert await router.partitions.all[1].parts.crossings.take_leases({1: 1}, owner="a") == []
+    assert await router.partitions.all[1].store.crossings.take_leases({1: 1}, owner="a") == []
     assert [(each.owner, each.epoch) for each in await router.status([1, 3])] == [("b", 2), ("", 1)]

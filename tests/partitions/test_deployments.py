@@ -95,7 +95,7 @@ async def test_each_partition_requires_its_standby_and_accepts_its_promotion():
         await succeeds("create", urls[0], *others(urls), "--shards=2")
         assert [each["standbys"] for each in json.loads(await succeeds("partitions", urls[0], "--json"))] == [1, 1]
         async with opened(urls[0]) as store:
-            assert await store.standby_state() == (True, 1, "")
+            assert await store.standby.standby_state() == (True, 1, "")
             await write(store, 1)
             async with opened(f"{direct[0]}&read_only=true") as reader:
                 assert len(await reader.read_log(1, after=0, limit=9)) == 1
@@ -117,7 +117,7 @@ async def test_a_frozen_partition_is_named(postgres):
     with running_server() as second:
         async with opened(created(postgres, second)[0]) as store:
             with second.frozen():
-                problem = (await store.standby_state()).problem
+                problem = (await store.standby.standby_state()).problem
     assert "Partition 1" in problem
 
 

@@ -209,7 +209,7 @@ async def test_a_distant_partition_is_neither_suspected_nor_shut_out(actor_syste
         outages.check()
         assert not outages.silent()
         await asyncio.sleep(0.05)
-    assert await partition.promptly(lambda parts: crossings_of(parts).read_leases([])) == []
+    assert await partition.promptly(lambda store: crossings_of(store).read_leases([])) == []
 
 
 async def test_an_overloaded_node_does_not_take_a_partition_for_silent(monkeypatch):

@@ -71,7 +71,7 @@ async def pause(nodes: Nodes, *gone: ActorSystem) -> None:
     gone."""
     nodes.clock.lease_offset_s += 10
     for system in gone:
-        await system.store.depart(system.clustering.cluster.owner)
+        await system.store.leave(system.clustering.cluster.owner)
 
 
 def account_away_from(stream: str) -> str:

@@ -91,9 +91,9 @@ async def take_over(store: Any, *shards: int, owner: str = "another") -> list[in
     """Makes ``owner`` a member that has these shards, and says under which epochs. Whoever had them is gone."""
     for status in await store.status(shards):
         if status.owner not in ("", owner):
-            await store.depart(status.owner)
+            await store.leave(status.owner)
     record = msgspec.msgpack.encode((Member(NodeId(owner, "1"), ""), {}))
-    await store.announce(owner, record, joins=True)
+    await store.heartbeat(owner, record, joins=True)
     return [answer.epoch for answer in await store.acquire(shards, owner=owner)]
 
 
@@ -212,13 +212,38 @@ class ScriptedJournal:
         events = [(event.sequence, event.type, event.version, event.payload, event.time_us) for event in page]
         return EventPage.of(events, more=len(page) >= how["limit"])
 
+    @property
+    def recent(self):
+        return self
+
+    async def read_tails(self, streams, **how):
+        await self._reading()
+        return await self.inner.read_tails(streams, **how)
+
+    async def find_keys(self, asked):
+        await self._reading()
+        return await self.inner.find_keys(asked)
+
+    async def read_fingerprints(self, cursors, **how):
+        await self._reading()
+        return await self.inner.read_fingerprints(cursors, **how)
+
+    async def skim_events(self, stream, **how):
+        await self._reading()
+        return await self.inner.skim_events(stream, **how)
+
+    async def save_snapshots(self, snapshots, *, keep):
+        if self.snapshots_fail is not None:
+            raise self.snapshots_fail
+        await self.inner.save_snapshots(snapshots, keep=keep)
+
     async def read_starts(self, streams: Sequence[str], **how: Any) -> Any:
         await self._reading()
         return await self.inner.read_starts(streams, **how)
 
-    async def unsettled(self, settlements: Sequence[Any]) -> Any:
+    async def unacknowledged(self, settlements: Sequence[Any]) -> Any:
         await self._reading()
-        return await self.inner.unsettled(settlements)
+        return await self.inner.unacknowledged(settlements)
 
     async def find_key(self, stream: str, key: str, **how: Any) -> Any:
         await self._reading()
@@ -242,10 +267,10 @@ class ScriptedJournal:
             raise self.leases_fail
         return await self.inner.acquire(*args, **how)
 
-    async def announce(self, *args: Any, **how: Any) -> Any:
+    async def heartbeat(self, *args: Any, **how: Any) -> Any:
         if self.leases_fail is not None:
             raise self.leases_fail
-        return await self.inner.announce(*args, **how)
+        return await self.inner.heartbeat(*args, **how)
 
     async def status(self, *args: Any, **how: Any) -> Any:
         if self.leases_fail is not None:

@@ -7,7 +7,7 @@ from tests.persistence.kit import ScriptedJournal
 
 
 class SlowJournal(ScriptedJournal):
-    """Has the bulk reads, and counts its calls. A read sees the journal as it was when the read began."""
+    """Counts its calls. A read sees the journal as it was when the read began."""
 
     def __init__(self, inner=None, pause=lambda: 0.001):
         super().__init__(inner)
@@ -43,8 +43,8 @@ class SlowJournal(ScriptedJournal):
     async def read_stream(self, *arguments, **how):
         return await self._read("read_stream", *arguments, **how)
 
-    async def unsettled(self, settlements):
-        return await self._read("unsettled", settlements)
+    async def unacknowledged(self, settlements):
+        return await self._read("unacknowledged", settlements)
 
 
 def put(account, key, amount=1):

@@ -86,7 +86,7 @@ async def test_a_resent_command_that_has_expired_is_not_looked_up(actor_system):
     await journal.release_hung()
     await earlier
     assert await pile.size() == 2
-    assert journal.results_of("read_stream", "recent.read_stream", "bulk.skim_events") == []
+    assert journal.results_of("read_stream", "recent.read_stream", "skim_events") == []
 
 
 async def test_a_recovery_reads_only_the_newest_snapshot(actor_system):
@@ -102,7 +102,7 @@ async def test_a_recovery_reads_only_the_newest_snapshot(actor_system):
     assert await system.get(Pile, "a").size() == 2_000
     # The start also looks for view checkpoints, and finds none.
     assert not any(journal.results_of("load_snapshots"))
-    [[tail]] = journal.results_of("tails.read_tails")
+    [[tail]] = journal.results_of("read_tails")
     assert tail.snapshot.sequence == 2_000
 
 

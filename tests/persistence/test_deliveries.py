@@ -109,7 +109,7 @@ async def test_what_is_due_in_a_shard_that_others_have_taken_does_not_keep_the_c
     steps = actor_system.loop.steps
     await asyncio.sleep(30)
     assert actor_system.loop.steps - steps < 3000
-    await system.store.depart("another")
+    await system.store.leave("another")
     await asyncio.sleep(60)
     assert await diary(system, "a") == [("planned", "eat", 1), ("rang", "eat", 1)]
 

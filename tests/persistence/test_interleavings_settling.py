@@ -266,7 +266,7 @@ async def test_stopping_ends_every_call_wherever_it_is(nodes: Nodes) -> None:
     async def hang(*args: Any, **how: Any) -> Any:
         await asyncio.get_running_loop().create_future()
 
-    journal.announce = hang  # type: ignore[method-assign]
+    journal.heartbeat = hang  # type: ignore[method-assign]
     nodes.clock.lease_offset_s += 1000
     tasks["to be confirmed"] = start(outcome(accounts[confirming].balance()))
     journal.reads_gate = asyncio.Event()
@@ -281,7 +281,7 @@ async def test_stopping_ends_every_call_wherever_it_is(nodes: Nodes) -> None:
     results = {name: task.result() for name, task in tasks.items()}
     honest = OutcomeUnknown | Unavailable | HandlerFailed | int
     assert [name for name, result in results.items() if not isinstance(result, honest)] == []
-    await journal.inner.depart("another")
+    await journal.inner.leave("another")
     second = await nodes.start(nodes.journal(journal.inner))
     balances = {id: await second.get(Account, id).balance() for id in own}
     not_executed = {

@@ -11,11 +11,9 @@ from actorkit import Overloaded
 from actorkit.errors import HandlerFailed, JournalUnavailable
 from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import parts_of
 from actorkit.journal.records import StreamStart
 from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS, KeyFilter
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing.forwarding import ForwardingStore
 from tests.persistence.actors import Account
 from tests.persistence.kit import sent, start, stored_in_doubt
 from tests.persistence.many_keys import SlowJournal, put, put_all
@@ -121,17 +119,6 @@ async def test_the_keys_of_an_activation_count_towards_keys_max(nodes):
     await put(account, "sixth")
     with pytest.raises(Overloaded):
         await put(account, "seventh")
-
-
-async def test_the_keys_of_an_activation_do_not_bypass_a_look_up_of_the_store(nodes):
-    class Folding(MemoryJournal):
-        async def find_key(self, stream, key, *, since_us):
-            return await super().find_key(stream, key.lower(), since_us=since_us)
-
-    journal = Folding()
-    for key in ("k", "K"):
-        async with nodes.running(journal) as system:
-            assert await put(system.get(Account, "a"), key) == 1
 
 
 async def test_an_entity_with_few_calls_loads_nothing_and_one_with_some_loads_little(nodes):
@@ -324,16 +311,3 @@ async def test_an_entity_that_fails_while_it_is_held_leaves_a_filter_with_the_ke
     entity.fail()
     await put(account, "next")
     assert not filter_of(system).lacks("promised")
-
-
-def test_pages_of_keys_do_not_bypass_a_subclass_or_need_a_method_that_a_store_lacks():
-    class Renaming(MemoryJournal):
-        async def find_key(self, stream, key, *, since_us):
-            return await super().find_key(f"tenant-{stream}", key, since_us=since_us)
-
-    class WithOwnBulkReads(MemoryJournal):
-        async def find_keys(self, asked):
-            return await super().find_keys([(f"tenant-{stream}", *rest) for stream, *rest in asked])
-
-    for store in (Renaming(), WithOwnBulkReads()):
-        assert parts_of(store).key_pages is parts_of(ForwardingStore(store)).key_pages is None

@@ -8,7 +8,6 @@ import pytest
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.errors import IdempotencyKeyReused, JournalUnavailable, Overloaded, Unavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from tests.persistence.actors import Account, Broke
@@ -44,22 +43,6 @@ async def test_a_store_without_bulk_reads_still_shares_commits(nodes):
     assert await put_all([account], range(1_000)) == replies
     assert sorted(replies.values()) == list(range(1, 1_001))
     assert len(journal.appends) < 50
-
-
-def test_bulk_reads_do_not_bypass_a_wrapper_or_a_subclass():
-    class Renaming(MemoryJournal):
-        async def find_key(self, stream, key, *, since_us):
-            return await super().find_key(f"tenant-{stream}", key, since_us=since_us)
-
-    class Delegating:
-        def __getattr__(self, name):
-            return getattr(MemoryJournal(), name)
-
-    class Plain(MemoryJournal):
-        pass
-
-    assert parts_of(Renaming()).bulk is parts_of(Delegating()).bulk is None
-    assert parts_of(Plain()).bulk is not None
 
 
 async def test_the_first_keys_of_a_new_entity_need_no_read(nodes):
@@ -254,5 +237,5 @@ async def test_redeliveries_from_many_senders_are_looked_up_together(nodes, monk
     journal.calls.clear()
     await redeliver([*held, held[-1]])
     assert await system.get(Account, "a").balance() == Account.runs.count("put 1") == 100
-    assert journal.calls["unsettled"] == 2
+    assert journal.calls["unacknowledged"] == 2
     assert journal.calls["append"] <= 2

@@ -221,6 +221,7 @@ async def test_a_slow_recovery_is_followed_by_a_snapshot(nodes: Nodes, monkeypat
     slow = ScriptedJournal(journal.inner)
     slow.reads_gate = asyncio.Event()
     monkeypatch.setattr(slow, "read_starts", each_alone)
+    monkeypatch.setattr(slow, "read_tails", no_tails)
     system = await nodes.start(slow, snapshot_every_events=0, snapshot_after_recovery_s=0.5)
     notes = asyncio.ensure_future(system.get(Account, "a").notes())
     await asyncio.sleep(1)
@@ -242,6 +243,7 @@ async def test_a_slow_recovery_of_nothing_leaves_no_snapshot_though_an_event_com
     monkeypatch.setattr(SnapshotWriter, "save", lambda self, snapshot: taken.append(snapshot.sequence))
     system = await nodes.start(slow, snapshot_after_recovery_s=0.5)
     monkeypatch.setattr(slow, "read_starts", each_alone)
+    monkeypatch.setattr(slow, "read_tails", no_tails)
     read_stream = slow.read_stream
 
     async def with_late_append(stream: str, *, after: int, limit: int) -> Any:
@@ -268,7 +270,7 @@ async def put_directly(journal: Any, stream: str, name: str, version: int, paylo
     append = Append(shard, epoch, stream, expected, (NewEvent(name, version, payload),), 1, b"")
     [result] = await journal.inner.append([append])
     assert isinstance(result, Appended)
-    await journal.inner.depart("another")
+    await journal.inner.leave("another")
 
 
 @pytest.mark.verifies("a stored event cannot be decoded or applied")
@@ -461,6 +463,7 @@ async def test_recoveries_are_bounded(nodes: Nodes, monkeypatch: pytest.MonkeyPa
     system = await nodes.start(journal, recoveries_max=3)
     await system.served()
     monkeypatch.setattr(journal, "read_starts", each_alone)
+    monkeypatch.setattr(journal, "read_tails", no_tails)
     journal.reads_gate = asyncio.Event()
     reading = Reading(journal)
     calls = [asyncio.ensure_future(system.get(Account, f"a{n}").put(1)) for n in range(20)]
@@ -468,6 +471,10 @@ async def test_recoveries_are_bounded(nodes: Nodes, monkeypatch: pytest.MonkeyPa
     journal.reads_gate.set()
     assert await asyncio.gather(*calls) == [1] * 20
     assert reading.most == 3
+
+
+async def no_tails(streams, *, limit):
+    return []
 
 
 class Reading:

@@ -274,7 +274,7 @@ async def test_a_message_that_is_refused_is_listed_and_the_others_go_on_at_once(
     assert await received(system, 4) == [f"{number}" for number in range(5) if number != at]
     assert asyncio.get_running_loop().time() - begun_s <= 0.5
     await asyncio.sleep(0.1)
-    [refused] = await journal.inner.read_refused(after=0, limit=10)
+    [refused] = await journal.inner.read_rejected(after=0, limit=10)
     assert (refused.sender, refused.target) == ("sending.sender/s", "sending.receiver/r")
     refusal = decode_outcome(refused.refusal).rejection()
     assert refusal is not None
@@ -454,7 +454,7 @@ async def test_a_reminder_whose_command_fails_comes_again_and_one_that_is_refuse
     Reminded.broken.clear()
     await asyncio.sleep(30)
     assert await reminded.notes() == ["fails"]
-    [refused] = await journal.inner.read_refused(after=0, limit=10)
+    [refused] = await journal.inner.read_rejected(after=0, limit=10)
     assert decode_stored_call(refused.call).handler == "refuse"
 
 

@@ -13,12 +13,10 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
-from actorkit.journal.protocols import StoredSnapshot
 from actorkit.persistence.recovering import snapshot_queue
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.persistence.diaries import Counting, Diary, Noted, ShownDiary, check_a_restart, for_all, node, sequences
-from tests.persistence.kit import ScriptedJournal
 from tests.support.loops import BoundedLoop
 from tests.support.waiting import until
 
@@ -139,36 +137,6 @@ async def test_an_explicit_interval_holds_for_every_small_state(every, versions,
 
 def test_the_default_interval_is_a_number():
     assert PersistenceSettings().snapshot_every_events + 1 == 1_001
-
-
-async def test_a_store_without_the_shared_write_gets_no_more_snapshots_than_the_setting_says():
-    inner = MemoryJournal()
-    assert await snapshot_versions(ScriptedJournal(inner), 1_200) == [1_000]
-    async with node(ScriptedJournal(inner)) as system:
-        assert await system.get(Diary, "0").content() == (1_200, [])
-        assert system.counters.events_replayed == 201
-
-
-async def test_the_shared_write_and_read_bypass_no_override():
-    class Reversing(MemoryJournal):
-        async def save_snapshot(self, snapshot, *, keep):
-            saved.append(snapshot.stream)
-            await super().save_snapshot(reversed_snapshot(snapshot), keep=keep)
-
-        async def load_snapshots(self, stream, **limits):
-            return [reversed_snapshot(each) for each in await super().load_snapshots(stream, **limits)]
-
-    def reversed_snapshot(snapshot):
-        return StoredSnapshot(snapshot.stream, snapshot.sequence, snapshot.time_us, snapshot.payload[::-1])
-
-    saved = []
-    store = Reversing()
-    async with node(store) as system:
-        await system.get(Diary, "0").note(1_000)
-    assert "tests.warm.diary/0" in saved
-    async with node(store) as system:
-        assert await system.get(Diary, "0").content() == (1_000, [])
-        assert system.counters.events_replayed == 1
 
 
 async def test_a_type_whose_snapshots_are_rebuilt_gets_no_early_ones(monkeypatch):

@@ -12,7 +12,6 @@ from typing import NamedTuple
 import psutil
 
 from actorkit import ActorSystem, SystemSettings
-from actorkit.journal.parts import parts_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.workers.listing import read_pool
 from tests.processes.nodes import PROJECT
@@ -110,13 +109,13 @@ class Farm:
 
     async def heartbeats(self):
         """Return the number of heartbeats of each incarnation of a node."""
-        members = await parts_of(self.system.store).members.list_members()
+        members = await self.system.store.list_members()
         return {each.member: each.beats for each in members if each.member.startswith(("n1#", "n2#"))}
 
     async def skip_leases(self):
         """Remove the nodes from the cluster, as the end of their leases would. They must all be dead."""
         for member in await self.heartbeats():
-            await self.system.store.depart(member)
+            await self.system.store.leave(member)
 
     async def workers(self):
         pool = await read_pool(self.system.store, "farm")

@@ -15,7 +15,6 @@ from random import Random
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.journal.parts import parts_of
 from actorkit.journal.tools.survey import survey
 from tests.processes.bank_books import Books, Calls, faults_in
 from tests.processes.bank_node import ACCOUNTS, OPENING, Account, Order, Outcome, Receipts, attempt, audit
@@ -122,7 +121,7 @@ class Bank:
 
             async def is_idle():
                 due = await store.read_due(range(SHARDS), until_us=2**62, limit=1, skip=())
-                promises = await parts_of(store).promises.read_promises(range(SHARDS), after=(-1, ""), limit=1)
+                promises = await store.read_promises(range(SHARDS), after=(-1, ""), limit=1)
                 return not due.items and not promises
 
             for order in calls.orders.values():

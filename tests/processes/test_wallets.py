@@ -201,7 +201,7 @@ async def wrong(store: Store, recorder: Recorder) -> list[str]:
         name: {each.value for each in history.operations if each.name == name and each.outcome is Outcome.REPLIED}
         for name in ("give", "hold")
     }
-    refused = await store.read_refused(after=0, limit=100)
+    refused = await store.read_rejected(after=0, limit=100)
     return [
         *(f"{violation.subject}: {violation.what}" for violation in violations),
         *(f"refused: {each}" for each in refused),

@@ -209,11 +209,11 @@ async def test_all_views_of_classes_named_at_the_start_are_rebuilt_by_one_readin
     reader = ScriptedJournal(journal.inner)
     reads: list[str] = []
 
-    async def streams(entity_type: str, **how: Any) -> Any:
+    async def scan_streams(entity_type: str, **how: Any) -> Any:
         reads.append(entity_type)
-        return await journal.inner.streams(entity_type, **how)
+        return await journal.inner.scan_streams(entity_type, **how)
 
-    reader.streams = streams  # type: ignore[attr-defined]
+    reader.scan_streams = scan_streams  # type: ignore[attr-defined]
     async with ActorSystem(reader, clock=nodes.clock, entities=[Hidden]) as system:
         await spin_until(lambda: system.ready is None)
         assert system.view(Hidden.balance).get("a") == (5, 1)

@@ -134,7 +134,7 @@ async def main():
     async with ActorSystem(sys.argv[1], shards=2) as system:
         await system.served()
         print([name for name in ("actorkit.schedules", "actorkit.limits", "cronsim") if name in sys.modules])
-        print(len((await system.store.read_forms()).releases), flush=True)
+        print(len((await system.store.read_schemas()).releases), flush=True)
         await asyncio.to_thread(sys.stdin.readline)
 
 asyncio.run(main())
@@ -152,7 +152,7 @@ async def test_a_program_without_schedules_loads_them_only_to_serve_those_of_oth
         async with ActorSystem(url, owns=False) as client:
             await client.get(Schedule, "s").set.options(deadline_s=60)(Cron("* * * * * *").runs(sched_shared))
             await until(partial(client.store.streams, "sched_shared", after="", limit=1))
-            programs = len((await client.store.read_forms()).releases)
+            programs = len((await client.store.read_schemas()).releases)
     finally:
         await node.communicate(b"\n")
     output, _ = await (await start(cwd=PROJECT)).communicate(b"\n")

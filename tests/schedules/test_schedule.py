@@ -49,7 +49,7 @@ async def test_overlap_policies(actor_system, overlap, expected):
     assert starts() == expected
     if overlap == "cancel":
         assert log[:3] == [("start", "01:00"), ("cancelled", "01:00"), ("start", "02:00")]
-    assert await system.store.read_refused(after=0, limit=1) == []
+    assert await system.store.read_rejected(after=0, limit=1) == []
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ async def test_a_run_that_begins_again_or_cannot_be_cancelled_is_not_overlapped(
     await system.get(Schedule, "s").set(Cron("@hourly", overlap=overlap).runs(sched_rounds, 1, commits=True))
     await asyncio.sleep(3.1 * HOUR)
     assert log == [("1", "01:00"), ("0", "01:00"), ("1", next_tick)]
-    assert await system.store.read_refused(after=0, limit=1) == []
+    assert await system.store.read_rejected(after=0, limit=1) == []
 
 
 async def test_a_schedule_that_is_removed_and_set_again_does_not_overlap_its_last_run(actor_system):

@@ -163,8 +163,8 @@ async def test_a_burst_shares_its_reads(system, monkeypatch):
         return await read(reminders)
 
     reads = []
-    read = system.store.unsettled
-    monkeypatch.setattr(system.store, "unsettled", read_slowly)
+    read = system.store.unacknowledged
+    monkeypatch.setattr(system.store, "unacknowledged", read_slowly)
     rooms = [system.get(Room, str(number)) for number in range(50)]
     await asyncio.gather(*(room.add_later("a", 1, 1) for room in rooms))
     assert await asyncio.gather(*(items_after(2, room) for room in rooms)) == 50 * [[1]]
@@ -221,7 +221,7 @@ async def test_a_command_that_keeps_failing_is_listed_and_can_be_retried(error, 
         (letter,) = [each async for each in rejected_messages(system.store)]
         assert "broken" in letter.reason
         hooks["ring"] = lambda actor: actor.state.items.append(1)
-        await system.store.retry_refused(letter.id)
+        await system.store.retry_rejected(letter.id)
         assert await items_after(11, room) == [1]
         assert await pending(system) == []
 

@@ -680,7 +680,7 @@ class Node:
 
     def _announce_in_store(self, said: Heartbeat) -> None:
         inner, latency_s = self.model.store.inner, self.model.store.latency_s() / 2
-        present = now(inner.announce(said.member, said.record, joins=said.joins, gone=said.gone))
+        present = now(inner.heartbeat(said.member, said.record, joins=said.joins, gone=said.gone))
         self.model.after(latency_s, self.soon, self._announced, said, present)
 
     def _announced(self, said: Heartbeat, present: list[Presence]) -> None:
@@ -701,7 +701,7 @@ class Node:
 
     def _begin_anew(self, former: str) -> None:
         """This node was no member any more."""
-        now(self.model.store.inner.depart(former))
+        now(self.model.store.inner.leave(former))
         self.model.happened["excluded"] += 1
         self.membership = self._born()
         if self.leaving:
@@ -867,7 +867,7 @@ class Model:
         if not node.leaving or owns or mine or not all(map(node._quiet, range(SHARDS))):
             self.after(0.1, self._try_to_go, node)
             return
-        now(self.store.inner.depart(str(node.membership.myself.node)))
+        now(self.store.inner.leave(str(node.membership.myself.node)))
         self.crash(node.name)
 
     def crash(self, name: str) -> None:
@@ -879,7 +879,7 @@ class Model:
 
     def exclude(self, name: str) -> None:
         """Somebody has taken a living node for gone."""
-        now(self.store.inner.depart(str(self.nodes[name].membership.myself.node)))
+        now(self.store.inner.leave(str(self.nodes[name].membership.myself.node)))
 
     def flip(self, name: str) -> None:
         """The node is not to own anything for a moment, and everybody hears it in his own time."""

@@ -30,7 +30,7 @@ async def test_a_system_that_was_taken_for_gone_forgets_and_joins_again(nodes: N
     await second.served()
     assert await second.get(Account, "a").put(2) == 3
     former = first.clustering.cluster.owner
-    await second.store.depart(former)
+    await second.store.leave(former)
     put, balance = asyncio.ensure_future(account.put(4)), asyncio.ensure_future(account.balance())
     assert (await put, await balance) == (7, 7)
     assert await account.put.options(idempotency_key="k")(1) == 1

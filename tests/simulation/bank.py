@@ -16,7 +16,6 @@ import msgspec
 
 from actorkit import SystemSettings, atomically
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Rejected, Unavailable
-from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings
@@ -418,9 +417,8 @@ class Bank:
 
     async def _left_to_do(self) -> list[Violation]:
         store = self.world.stored
-        shards, promises = range(store.shards), parts_of(store).promises
-        assert promises is not None
-        rows = await promises.read_promises(shards, after=(-1, ""), limit=10)
+        shards = range(store.shards)
+        rows = await store.read_promises(shards, after=(-1, ""), limit=10)
         due = await store.read_due(shards, until_us=1 << 62, limit=10, skip=())
         left = [
             *(Violation("H", row.stream, "its promise is not fulfilled") for row in rows),

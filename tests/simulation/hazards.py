@@ -248,9 +248,9 @@ class Hazards:
             disk.write(Write("take_leases", ({shard: 0},), {"owner": other}))
             (answer,) = disk.read("read_leases", ([shard],), {})
         else:
-            disk.write(Write("announce", (other, b""), {"joins": True}))
+            disk.write(Write("heartbeat", (other, b""), {"joins": True}))
             (answer,) = disk.write(Write("acquire", ([shard],), {"owner": other}))
-            disk.write(Write("depart", (other,), {}))
+            disk.write(Write("leave", (other,), {}))
         event = NewEvent("of-another-program", 7, b"\xc1")
         append = Append(shard, answer.epoch, UNREADABLE, 0, (event,), 1, b"")
         disk.write(Write("append", ([append],), {}))

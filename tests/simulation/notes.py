@@ -2,7 +2,6 @@
 
 from actorkit.journal.notes import DECISION, INTENT, RECEIPT, Note, first_key
 from actorkit.journal.partitioned.partition import crossings_of
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.testing.checkers import Violation
 from actorkit.testing.simulation import World
@@ -14,7 +13,7 @@ _SWEPT_AFTER_S = 15.0
 
 
 async def notes_in(store: Store) -> list[Note]:
-    read = crossings_of(parts_of(store)).read_notes
+    read = crossings_of(store).read_notes
     return [note for kind in _KINDS for note in await read(range(store.shards), after=first_key(kind), limit=100)]
 
 

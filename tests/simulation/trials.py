@@ -225,7 +225,7 @@ def _limits(load: Load) -> dict[str, float]:
 
 async def _left(store: Store) -> tuple[Contents, list[RefusedCall]]:
     """What the store holds in the end."""
-    return await read_contents(store), await store.read_refused(after=0, limit=10_000)
+    return await read_contents(store), await store.read_rejected(after=0, limit=10_000)
 
 
 class CapacitySimulation:

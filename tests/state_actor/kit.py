@@ -95,7 +95,7 @@ class Ledger(PersistentActor[Sum, Booked], name="state.ledger"):
 
 
 class KeysInStates(MemoryJournal):
-    """Keeps a key in the record of its state, as release 0.5.0 and custom stores do."""
+    """Keeps a key in the record of its state, as release 0.5.0 does."""
 
     def _record(self, append):
         super()._record(msgspec.structs.replace(append, outcome_record=None))

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from actorkit import ActorSystem
-from actorkit.errors import JournalCorrupt
+from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
@@ -28,7 +28,7 @@ from tests.state_actor.kit import HOUR_OF_KEYS, Counter, versions
 
 pytestmark = pytest.mark.thorough
 
-READS = "read_stream", "recent.read_stream", "read_outcomes", "oldest.read_oldest"
+READS = "read_stream", "recent.read_stream", "read_outcomes", "read_oldest"
 
 
 class Counting(ForwardingStore):
@@ -120,7 +120,7 @@ async def test_inherited_keys_expire_and_are_not_read_before(actor_system):
     await second.get(Counter, "0").read()
     store.counts.clear()
     await second.retention.sweep()
-    assert store.counts["oldest.read_oldest"] == 0
+    assert store.counts["read_oldest"] == 0
     assert store.counts["read_outcomes"] == 0
     assert await store.count_keys("state.counter/39", since_us=0) == 2
 
@@ -130,17 +130,12 @@ async def test_inherited_keys_expire_and_are_not_read_before(actor_system):
 
 
 class WithoutBeginnings(MemoryJournal):
-    """A custom store whose own reads are those of 0.9.0."""
-
-    async def read_stream(self, stream, *, after, limit):
-        return await super().read_stream(stream, after=after, limit=limit)
-
-    async def read_oldest(self, limits, query):
-        return await super().read_oldest(limits, query)
+    async def read_beginnings(self, streams):
+        raise JournalUnavailable("injected")
 
 
 @pytest.mark.usefixtures("sweeps_on_demand")
-async def test_a_store_without_beginnings_still_reads_many_entities_at_once(actor_system):
+async def test_a_sweep_that_cannot_read_the_beginnings_still_reads_many_entities_at_once(actor_system):
     store = Counting(WithoutBeginnings())
     system = await actor_system(Counter, journal=store)
     await add(system, 40, "a")
@@ -151,7 +146,7 @@ async def test_a_store_without_beginnings_still_reads_many_entities_at_once(acto
     store.counts.clear()
     await sweep_states(system)
     assert system.counters.records_removed == 40
-    assert store.counts["oldest.read_oldest"] == 1
+    assert store.counts["read_oldest"] == 1
     assert sum(store.counts[name] for name in READS) == 1
 
 
@@ -249,7 +244,7 @@ async def sqlite_steps(database, query):
 
 async def postgres_rows(system, query):
     """The rows that the steps of PostgreSQL's plan return or drop."""
-    read = system.store.own_parts.oldest._read
+    read = system.store.parts.oldest._read
     explain = f"EXPLAIN (ANALYZE, FORMAT JSON) {POSTGRES_READ}"
     ((text,),) = await read(explain, [b"state.counter/0"], [2], query.type.encode(), *query[1:])
     plans = [json.loads(text)[0]["Plan"]]
@@ -291,12 +286,12 @@ async def test_an_expired_key_is_read_once_and_in_few_reads(actor_system, keys_a
     assert store.counts["read_outcomes"] <= 20
 
 
-async def test_a_store_without_the_bulk_read_removes_the_same_records(actor_system):
-    class Overriding(MemoryJournal):
-        async def read_stream(self, stream, *, after, limit):
-            return await super().read_stream(stream, after=after, limit=limit)
+async def test_a_sweep_whose_bulk_read_fails_removes_the_same_records(actor_system):
+    class Failing(MemoryJournal):
+        async def read_oldest(self, limits, query):
+            raise JournalUnavailable("injected")
 
-    system = await actor_system(Counter, journal=Overriding(), settings=HOUR_OF_KEYS)
+    system = await actor_system(Counter, journal=Failing(), settings=HOUR_OF_KEYS)
     await add(system, 40, "abc")
     await system.atomically(*(system.get(Counter, id).add(1) for id in "01"), idempotency_key="k")
     await system.get(Counter, "0").add(1)

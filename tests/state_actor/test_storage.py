@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import HandlerFailed, OutcomeUnknown, Rejected, atomically
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import FaultyJournal
 from actorkit.transactions.verifying import verify_journal
@@ -158,10 +158,13 @@ async def test_states_are_removed_after_an_outage(actor_system):
 
 async def test_a_journal_that_cannot_remove_records_fails_the_command(actor_system):
     class Hoarding(MemoryJournal):
-        removes_records = False
+        async def use_feature(self, feature):
+            if feature in ("deletion", "retention"):
+                raise ConfigurationError("an older node runs")
+            await super().use_feature(feature)
 
     system = await actor_system(Counter, journal=Hoarding())
-    with pytest.raises(HandlerFailed, match="Hoarding does not support"):
+    with pytest.raises(HandlerFailed, match="an older node runs"):
         await system.get(Counter, "a").add(1)
     assert await system.get(Counter, "a").read() == Count()
 

@@ -20,7 +20,6 @@ from actorkit._node.admin.run_timeline import read_run
 from actorkit._node.admin.runs import count_runs
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive import Cleanup
-from actorkit.journal.parts import parts_of
 from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
@@ -74,7 +73,7 @@ async def one_node_runs_the_cluster_task(model: Model, real: Deployment) -> None
 @eventually
 async def nodes_reach_every_partition(model: Model, real: Deployment) -> None:
     for node in real.nodes:
-        if (router := parts_of(node.system.store).router) is not None:
+        if (router := node.system.store.router) is not None:
             assert [each.is_stalled for each in router.partitions.all] == [False] * model.partitions
 
 

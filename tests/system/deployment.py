@@ -23,7 +23,6 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.partitioned.partition import required
-from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
@@ -394,7 +393,7 @@ class Deployment:
         clusters = [node.system.clustering.cluster for node in self.nodes]
         with pytest.MonkeyPatch.context() as patch:
             for node in self.nodes:
-                patch.setattr(node.system.store, "announce", unreachable)
+                patch.setattr(node.system.store, "heartbeat", unreachable)
             self.outlast_leases()
             yield
         for cluster in clusters:
@@ -404,7 +403,7 @@ class Deployment:
     async def probe_partitions(self) -> None:
         """Ends the probes that began during an outage. One could otherwise report it after the checks have begun."""
         for node in self.nodes:
-            for partition in required(parts_of(node.system.store).router).partitions.all:
+            for partition in required(node.system.store.router).partitions.all:
                 await partition.probe()
             node.system.clustering.cluster.look()
 

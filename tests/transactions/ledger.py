@@ -12,7 +12,6 @@ import sqlalchemy as sa
 from actorkit import Event, PersistentActor, Rejected, State, applies, atomically, command
 from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append, Appended, NewEvent, Promise, Removal
 from actorkit.journal.removal import gaps_of
 from actorkit.persistence.records import Metadata, encode_metadata, encode_outcome
@@ -135,7 +134,7 @@ class Scribe:
         return self
 
     async def _join(self):
-        await self.store.announce("scribe", b"", joins=True)
+        await self.store.heartbeat("scribe", b"", joins=True)
         return "scribe"
 
     def _draft(self, id, amounts, command_id, key, stamp):
@@ -184,7 +183,7 @@ class Scribe:
         if gone:
             last = self._versions[name] if until is None else until
             removal = Removal(shard, self._epochs[shard], name, records[-1].position, gaps_of(gone), last)
-            assert await parts_of(self.store).removals.remove_records([removal._replace(whole=until is None)]) == [True]
+            assert await self.store.remove_records([removal._replace(whole=until is None)]) == [True]
         if until is None:
             self._versions.pop(name, None)
 

@@ -21,7 +21,6 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import ValueTooLarge
-from actorkit.journal.parts import parts_of
 from actorkit.persistence.records import decode_metadata
 from tests.support.tiers import slow
 from tests.support.waiting import until
@@ -275,7 +274,7 @@ async def test_the_reply_follows_the_appends_of_all_entities(system):
     commits = system.writer.batches
     assert await atomically(*(system.get(Wallet, name).deposit(1) for name in names)) == (1,) * 64
     assert sum(await heads(system)) == 65
-    assert await parts_of(system.store).promises.read_promises(range(8), after=(-1, ""), limit=1) == []
+    assert await system.store.read_promises(range(8), after=(-1, ""), limit=1) == []
     assert system.writer.batches - commits < 64
 
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from actorkit import HandlerFailed, OutcomeUnknown, Unavailable, atomically
 from actorkit.errors import JournalUnavailable, RecoveryFailed
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Refused
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
@@ -40,7 +39,7 @@ def pay(wallets, cents=4, **options):
 
 async def check(system, wallets, balances):
     assert await atomically(*(each.balance() for each in wallets)) == balances
-    assert await parts_of(system.store).promises.read_promises(range(8), after=(-1, ""), limit=1) == []
+    assert await system.store.read_promises(range(8), after=(-1, ""), limit=1) == []
 
 
 def hit_once(journal, name, fault):

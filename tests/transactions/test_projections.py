@@ -196,7 +196,7 @@ async def test_a_deferred_constraint_sees_only_whole_transactions(scribe, journa
 async def test_it_continues_on_a_copy(scribe, journal, url, tmp_path):
     first, second, third = await overlap(scribe)
     await stop_at(99, journal, url)
-    await scribe.store.depart("scribe")
+    await scribe.store.leave("scribe")
     copy = journal_from_url(f"sqlite:///{tmp_path}/copy.db")
     try:
         assert await copy_journal(scribe.store, copy, in_use=False, progress=lambda *_: None)
@@ -210,7 +210,7 @@ async def test_it_continues_on_a_copy(scribe, journal, url, tmp_path):
 async def test_shares_that_a_restore_turns_into_promises_again_count_once(scribe, journal, url, tmp_path):
     await scribe.commit(b=[-1], a=[-2, -3], z=[6])
     await scribe.book("z", 99)
-    await scribe.store.depart("scribe")
+    await scribe.store.leave("scribe")
     await asyncio.to_thread(back_up, tmp_path / "journal.db", tmp_path / "backup.db", lambda *_: None)
     await scribe.fulfil()
     shown, _ = await stop_at(99, journal, url)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from actorkit import atomically
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import NodeSettings, World
-from actorkit.testing.simulation.store import StoreConnection
+from actorkit.testing.simulation.store import StoreSettings
 from tests.transactions.bank import Wallet
 
 pytestmark = pytest.mark.thorough
@@ -18,7 +18,7 @@ PAYERS = 32
 ROUNDS = 8
 
 
-def timed(work, **options):
+def timed(work, partitions=1, **options):
     """Return the result of ``work(system)``, its virtual seconds, and the warnings about queries."""
 
     async def story(world):
@@ -29,7 +29,9 @@ def timed(work, **options):
         return result, world.loop.now_s - began_s
 
     with patch("actorkit.transactions.coordinator._log") as log:
-        result, took_s = World(1, NodeSettings(entities=[Wallet], **options)).run(story)
+        result, took_s = World(
+            1, NodeSettings(entities=[Wallet], **options), store=StoreSettings(partitions=partitions)
+        ).run(story)
     return result, took_s, [str(each) for each in log.warning.call_args_list]
 
 
@@ -108,16 +110,12 @@ def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy():
     assert "system.transact" in warning
 
 
-def test_a_store_without_guards_holds_reads_alone_and_says_so(monkeypatch):
-    capabilities = StoreConnection.capabilities.fget
-    without_guards = property(lambda self: replace(capabilities(self), checks_guards=False))
-    monkeypatch.setattr(StoreConnection, "capabilities", without_guards)
-
+def test_a_journal_with_partitions_holds_reads_alone_and_says_so():
     async def work(system):
         await all_pay(system, "prices", rounds=4)
         return await system.get(Wallet, "shop").balance()
 
-    paid, _, [warning] = timed(work)
+    paid, _, [warning] = timed(work, partitions=2)
     assert paid == 4 * PAYERS
     assert "cannot share it" in warning
 

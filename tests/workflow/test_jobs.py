@@ -356,7 +356,7 @@ async def test_sql_starts_a_job_that_the_program_has_never_used(postgres):
     ]
 
     async def all_are_handled():
-        return calls and len(await system.store.read_refused(after=0, limit=9)) == 2
+        return calls and len(await system.store.read_rejected(after=0, limit=9)) == 2
 
     async with ActorSystem(url, shards=4) as system:
         insert = f"INSERT INTO {schema}.inbox(type, id, command, arguments) VALUES ('job.bj_posted', $1, 'start', $2)"

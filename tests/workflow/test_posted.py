@@ -126,7 +126,7 @@ class Database:
                 )
 
     async def dead_letter(self):
-        while not (found := await self.system.store.read_refused(after=self._seen, limit=1)):
+        while not (found := await self.system.store.read_rejected(after=self._seen, limit=1)):
             await asyncio.sleep(0.01)
         self._seen = found[0].id
         return found[0]
@@ -183,10 +183,10 @@ async def test_rows_that_came_before_their_code_work_when_they_are_retried(datab
     async def late(run: Run, quote: Quote, total: Decimal) -> str:
         return f"{quote.unit_price} {total} {(await run.wait(Approval)).by}"
 
-    await database.system.store.retry_refused(invalid.id)
+    await database.system.store.retry_rejected(invalid.id)
     assert "greater than 0" in reason_of((await database.dead_letter()).refusal)
-    await database.system.store.retry_refused(start.id)
+    await database.system.store.retry_rejected(start.id)
     while not (await database.system.get(late, "r").status()).phase:
         await asyncio.sleep(0.01)
-    await database.system.store.retry_refused(signal.id)
+    await database.system.store.retry_rejected(signal.id)
     assert await database.result(late, "r") == "2 12345678901234567890.12 nobody"

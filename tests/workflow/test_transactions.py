@@ -19,7 +19,6 @@ from actorkit import (
 )
 from actorkit._node.admin.run_timeline import read_run
 from actorkit._node.built_in import BUILT_IN_TYPES
-from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.workflow.storage.entity import RunEntity
@@ -265,22 +264,6 @@ async def test_a_rewind_drops_a_snapshot_without_force(actor_system):
     await run.rewind(status.step)
     await run.signal(Approval())
     assert await run.result() == [95, 105, 96, 105]
-
-
-class Plain(MemoryJournal):
-    """A custom store that cannot store transactions."""
-
-    keeps_promises = False
-
-
-async def test_a_store_without_transactions_holds_the_run_with_the_reason(actor_system):
-    system = await actor_system(journal=Plain())
-    with pytest.raises(ConfigurationError) as direct:
-        await system.atomically(system.get(Till, "ann").take(1), system.get(Till, "bob").put(1))
-    await system.get(pay, "p").start()
-    status = await reaches(system.get(pay, "p"), "held")
-    assert_names(status.why, f"{MOVE} of (ann, bob)#1", str(direct.value))
-    assert (status.step, await cents_of(system, "ann", "bob")) == (MOVE, [100, 100])
 
 
 @workflow(name="tx-misuse")

@@ -3,7 +3,6 @@
 import pytest
 
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.parts import parts_of
 from actorkit.journal.records import KeyCursor
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.postgres.kit import asking, opened
@@ -34,12 +33,12 @@ async def test_a_look_up_or_a_page_reads_only_its_keys_whatever_the_statistics_s
             found = await journal.find_key("pool/a", "k12000", since_us=0)
             return [
                 found and found.outcome,
-                *await parts_of(journal).bulk.find_keys([("pool/a", key, 0) for key in ("k12000", "k")]),
+                *await journal.find_keys([("pool/a", key, 0) for key in ("k12000", "k")]),
             ]
 
         async def page():
             cursor = KeyCursor("pool/a", 0, 12_000, 12_000)
-            return (await parts_of(journal).key_pages.read_fingerprints([cursor], limit=20))[0]
+            return (await journal.read_fingerprints([cursor], limit=20))[0]
 
         async def rows_read():
             await journal._database.general.read("SELECT pg_stat_force_next_flush()")

@@ -2,7 +2,6 @@
 
 import pytest
 
-from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.postgres.kit import asking, opened
 
@@ -25,7 +24,7 @@ async def filled(postgres):
     ):
 
         async def costs(table):
-            await parts_of(journal).browser._read("SELECT pg_stat_force_next_flush()")
+            await journal.browser._read("SELECT pg_stat_force_next_flush()")
             await journal._database.general.read("SELECT pg_stat_force_next_flush()")
             return await beside.fetchrow(COSTS, table)
 
@@ -38,7 +37,7 @@ async def filled(postgres):
 async def test_a_search_by_a_part_of_an_id_reads_only_the_rows_that_match(filled):
     journal, costs = filled
     _, before = await costs("stream")
-    found = await parts_of(journal).browser.find_streams("pool", containing="a0b92382", after="", limit=10)
+    found = await journal.browser.find_streams("pool", containing="a0b92382", after="", limit=10)
     _, after = await costs("stream")
     assert [each.stream for each in found] == ["pool/c4ca4238a0b923820dcc509a6f75849b"]
     assert 1 <= after - before <= 10

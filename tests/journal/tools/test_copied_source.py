@@ -6,7 +6,6 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
-from actorkit.journal.parts import parts_of
 from tests.operations.notes import Note
 from tests.partitions.life_cycle import created, succeeds
 from tests.replication.kit import cli
@@ -52,7 +51,7 @@ async def write_and_mark(url, names, *, writes_again):
     async with ActorSystem(url, shards=2) as system:
         await system.get(Note, "a").write("before")
         time_us = time.time_ns() // 1000
-        await parts_of(system.store).maintenance.add_rows("meta", [(name, time_us) for name in names])
+        await system.store.rows.add_rows("meta", [(name, time_us) for name in names])
         if writes_again:
             await system.get(Note, "a").write("after")
 

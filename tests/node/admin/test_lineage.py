@@ -136,7 +136,7 @@ async def shop(system):
     run = system.get(lin_ship, "s")
 
     async def waits():
-        return (await run.status()).waits and await system.store.read_refused(after=0, limit=1)
+        return (await run.status()).waits and await system.store.read_rejected(after=0, limit=1)
 
     await until(waits)
     with context(user="bob", request="r-2"):

@@ -87,7 +87,7 @@ async def fill(system, fix):
             return (await run.status()).waits
 
         await until(waits_for_approval)
-    await until(lambda: system.store.read_refused(after=0, limit=1))
+    await until(lambda: system.store.read_rejected(after=0, limit=1))
 
 
 @asynccontextmanager

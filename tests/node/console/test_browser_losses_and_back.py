@@ -97,20 +97,20 @@ async def back_keeps_each_tick_on_its_dead_letter(site, page):
         await site.system.get(ConAccount, "shop").charge(name, 5, "fee")
 
     async def are_rejected():
-        return len(await store.read_refused(after=0, limit=9)) == 3
+        return len(await store.read_rejected(after=0, limit=9)) == 3
 
     await until(are_rejected)
-    first, second, third = (each.id for each in await store.read_refused(after=0, limit=9))
+    first, second, third = (each.id for each in await store.read_rejected(after=0, limit=9))
     await site.go("/dead-letters")
     await page.get_by_role("checkbox", name=f"Message {second} ").check()
     await page.get_by_role("link", name="Cluster").click()
-    await store.drop_refused(first)
+    await store.drop_rejected(first)
     await page.go_back()
     await expect(page.locator("#messages").get_by_role("checkbox")).to_have_count(2)
     page.once("dialog", lambda dialog: dialog.accept())
     await page.locator("#messages").get_by_role("button", name="Drop selected").click()
     await expect(page.locator(".callout")).to_contain_text("were dropped")
-    assert [each.id for each in await store.read_refused(after=0, limit=9)] == [third]
+    assert [each.id for each in await store.read_rejected(after=0, limit=9)] == [third]
 
 
 async def a_time_from_the_timeline_finds_its_event_on_a_phone(site, page):

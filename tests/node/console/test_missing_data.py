@@ -360,7 +360,7 @@ async def test_lists_and_searches_that_are_cut_off_say_so(monkeypatch):
             await system.get(gap_limited, id)()
             await ann.plan_fee(id)
             await ann.charge("poor", 1, id)
-        await until(lambda: system.store.read_refused(after=1, limit=1))
+        await until(lambda: system.store.read_rejected(after=1, limit=1))
         text = (await visitor.get(url())).text
         assert "Only the first 2 limits were checked" in text
         assert "they were not checked" in text

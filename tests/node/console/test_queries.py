@@ -20,7 +20,7 @@ from actorkit._node.console.lag import LagWatch
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import Append, Appended, Lane, NewEvent, Reminder, RunNote, Sending
-from actorkit.journal.reading.browsing import PagingBrowser, browser_of, last_sequence
+from actorkit.journal.reading.browsing import PagingBrowser, last_sequence
 from actorkit.journal.records import RunSearch
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.activity import SAMPLE_S, Sample
@@ -50,7 +50,7 @@ async def test_an_engines_browser_agrees_with_paging_through_the_store(store):
     rng = random.Random(1)
     ids = sorted({"".join(rng.choices("aA%_/é\x00", k=rng.randint(1, 4))) for _ in range(40)})
     streams = [f"{type}/{id}" for type in TYPES for id in ids]
-    await store.announce("me", b"", joins=True)
+    await store.heartbeat("me", b"", joins=True)
     epochs = {each.shard: each.epoch for each in await store.acquire(range(4), owner="me")}
     appends = []
     for number, stream in enumerate(streams):
@@ -71,7 +71,7 @@ async def test_an_engines_browser_agrees_with_paging_through_the_store(store):
         appends.append(append)
     assert all(isinstance(result, Appended) for result in await store.append(appends))
 
-    own, model = browser_of(store), PagingBrowser(store)
+    own, model = store.browser, PagingBrowser(store)
     assert not isinstance(own, PagingBrowser)
     assert await own.count_streams() == dict.fromkeys(TYPES, len(ids))
     assert await own.count_steps() == Counter((a.stream.partition("/")[0], a.run.phase, a.run.step) for a in appends)

@@ -225,7 +225,7 @@ async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_u
     await program.until_noted("fine")
     store = program.system.store
     async with asyncio.timeout(30):
-        while len(refused := await store.read_refused(after=0, limit=99)) < 10:
+        while len(refused := await store.read_rejected(after=0, limit=99)) < 10:
             await asyncio.sleep(0.01)
     reasons: list[str] = []
     for each in refused:
@@ -258,16 +258,16 @@ async def test_posted_commands_that_misfit_again_when_they_are_retried_are_refus
 
     async def refused(after: int) -> list[RefusedCall]:
         async with asyncio.timeout(30):
-            while len(found := await store.read_refused(after=after, limit=99)) < 6:
+            while len(found := await store.read_rejected(after=after, limit=99)) < 6:
                 await asyncio.sleep(0.01)
         return found
 
     first = await refused(0)
     for each in first:
-        assert await store.retry_refused(each.id)
+        assert await store.retry_rejected(each.id)
     again = await refused(first[-1].id)
     assert sorted((each.target, each.call) for each in again) == sorted((each.target, each.call) for each in first)
-    assert await store.read_refused(after=0, limit=99) == again
+    assert await store.read_rejected(after=0, limit=99) == again
     assert not await program.connection.fetchval("SELECT count(*) FROM message")
 
 

@@ -346,7 +346,7 @@ async def test_a_refused_message_is_listed_and_does_not_hold_up_the_next(
         await hears(system, "b", ["a: 1", "a: 2"])
     [line] = [line for line in lines if line["event"] == "entity.message_refused"]
     assert (line["sender"], system.counters.messages_refused) == ("courier.parrot/a", 1)
-    [refused] = await system.store.read_refused(after=0, limit=10)
+    [refused] = await system.store.read_rejected(after=0, limit=10)
     assert (refused.sender, refused.target) == ("courier.parrot/a", "courier.parrot/b")
     assert b"that makes no sense" in refused.refusal
 
@@ -358,11 +358,11 @@ async def test_what_others_have_set_is_found_when_all_shards_are_looked_at(
     await system.get(Parrot, "a").tell("b", ["nonsense"])
     await spin_until(lambda: Parrot.tried)
     await asyncio.sleep(1)
-    [refused] = await system.store.read_refused(after=0, limit=10)
-    assert await system.store.retry_refused(refused.id)
+    [refused] = await system.store.read_rejected(after=0, limit=10)
+    assert await system.store.retry_rejected(refused.id)
     await asyncio.sleep(10.1)
     assert len(Parrot.tried) == 2
-    assert [again.id for again in await system.store.read_refused(after=0, limit=10)] != [refused.id]
+    assert [again.id for again in await system.store.read_rejected(after=0, limit=10)] != [refused.id]
 
 
 # --------------------------------------------------------------------------------------------------------- full lanes

@@ -34,5 +34,5 @@ class RefusesRemoval(MemoryJournal):
 
     async def use_feature(self, feature):
         if self.refuses and feature in ("deletion", "retention"):
-            raise ConfigurationError("a node's store lacks that feature")
+            raise ConfigurationError("an older node lacks that feature")
         await super().use_feature(feature)

@@ -9,7 +9,6 @@ import asyncpg
 
 from actorkit import ActorSystem, SystemSettings
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.settings import PersistenceSettings
@@ -21,7 +20,7 @@ SETTINGS = SystemSettings(
     sharding=ShardingSettings(drain_timeout_s=0.01),
 )
 _COUNTED = ("append", "remove_records", "use_feature")
-_OTHER_WRITES = ("save_snapshot", "save_snapshots", "delete_snapshots", "announce", "depart", "release", "acquire")
+_OTHER_WRITES = ("save_snapshot", "save_snapshots", "delete_snapshots", "heartbeat", "leave", "release", "acquire")
 
 
 class Site:
@@ -39,12 +38,12 @@ class Site:
         store = journal_from_url(self.url)
         await store.open(2)
         # This spares the wait for the dead node's lease.
-        for member in await store.announce("", b""):
-            await store.depart(member.member)
+        for member in await store.heartbeat("", b""):
+            await store.leave(member.member)
         await store.close()
         self._death, self._dead = None, asyncio.Event()
         # Without this attribute, a patched save_snapshot would turn the groups off.
-        store.save_snapshots = parts_of(store).snapshot_groups.save_snapshots
+        store.save_snapshots = store.save_snapshots
         for name in (*_COUNTED, *_OTHER_WRITES):
             self._intercept(store, name, counts=name in _COUNTED)
         self.system = ActorSystem(store, entities=[Notebook], settings=SETTINGS, clock=self.clock, operations="")

@@ -207,21 +207,12 @@ async def test_deletion_fails_whole_until_the_journal_allows_it(actor_system):
     system = await actor_system(Notebook, journal=RefusesRemoval())
     notebook = system.get(Notebook, "n")
     await notebook.note("x")
-    with pytest.raises(HandlerFailed, match="store lacks"):
+    with pytest.raises(HandlerFailed, match="older node lacks"):
         await notebook.close.options(idempotency_key="k")()
     assert await notebook.read() == ["x"]
     system.store.refuses = False
     await notebook.close.options(idempotency_key="k")()
     assert await notebook.read() == []
-
-
-async def test_a_store_that_cannot_delete_says_so(actor_system):
-    class Plain(MemoryJournal):
-        removes_records = False
-
-    system = await actor_system(Notebook, journal=Plain())
-    with pytest.raises(HandlerFailed, match=r"Plain.*deletion"):
-        await system.get(Notebook, "n").close()
 
 
 def test_given_knows_deletion(table_rows):

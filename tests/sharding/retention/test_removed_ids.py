@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from actorkit.journal.parts import parts_of
 from actorkit.journal.reading import removed_ids
 from actorkit.journal.reading.removed_ids import count_removals, removal_counts
 from actorkit.journal.records import IdPage
@@ -37,13 +36,13 @@ async def test_concurrent_and_repeated_counts_agree_with_a_dictionary(store, mon
         chosen = random.sample(streams, 60)
         await asyncio.gather(*(remove(chosen[n::3]) for n in range(3)))
         assert await removal_counts(store, streams) == [model[stream] for stream in streams]
-    pages = await parts_of(store).removed_ids.read_id_pages(range(0, 1 << 48, 1 << 38))
+    pages = await store.read_id_pages(range(0, 1 << 48, 1 << 38))
     assert len(pages) > 30
     assert max(len(page.entries) for page in pages) <= 50
 
 
 async def test_a_write_from_an_outdated_page_changes_nothing(store):
     newer = [IdPage(0, 1, 0, b"a"), IdPage(10, 1, 0, b"b")]
-    await parts_of(store).removed_ids.write_id_pages([newer])
-    await parts_of(store).removed_ids.write_id_pages([[IdPage(0, 1, 0, b"c"), IdPage(5, 1, 0, b"d")]])
-    assert await parts_of(store).removed_ids.read_id_pages([10, 9, 0, 11]) == newer
+    await store.write_id_pages([newer])
+    await store.write_id_pages([[IdPage(0, 1, 0, b"c"), IdPage(5, 1, 0, b"d")]])
+    assert await store.read_id_pages([10, 9, 0, 11]) == newer

@@ -367,4 +367,4 @@ async def test_children_outlive_their_removed_parent_and_a_terminated_run_is_rem
     await asyncio.sleep(4 * DAY)
     assert sorted(await system.get(Notebook, "orders").read()) == ["orphan", "watched"]
     assert await runs_in(system, order) + await runs_in(system, launcher) == []
-    assert await system.store.read_refused(after=0, limit=9) == []
+    assert await system.store.read_rejected(after=0, limit=9) == []

@@ -7,7 +7,6 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Debounce, Rejected, Run, step, step_key, workflow
 from actorkit.errors import JournalUnavailable
@@ -311,10 +310,8 @@ async def test_a_rewind_changes_neither_ids_nor_keys(actor_system):
     assert first[1:] == second[1:]
 
 
-@pytest.mark.parametrize("counts_removals", [True, False])
-async def test_the_commands_of_a_reused_id_act_again(actor_system, counts_removals):
+async def test_the_commands_of_a_reused_id_act_again(actor_system):
     journal = MemoryJournal()
-    journal.counts_removals = counts_removals
     system = await actor_system(Notebook, journal=journal)
     for count in (1, 2, 3):
         await system.get(noting, "x").start()
@@ -324,17 +321,6 @@ async def test_the_commands_of_a_reused_id_act_again(actor_system, counts_remova
         with pytest.raises(Rejected, match=r"/x .*retention"):
             await system.get(noting, "x").cancel()
     assert await faults_of(journal) == []
-
-
-@pytest.mark.parametrize(("counts_removals", "warnings"), [(True, 0), (False, 1)])
-async def test_a_node_warns_once_if_its_runs_get_random_keys(actor_system, counts_removals, warnings):
-    journal = MemoryJournal()
-    journal.counts_removals = counts_removals
-    system = await actor_system(Notebook, journal=journal)
-    with capture_logs() as logged:
-        for id in "xy":
-            await system.get(noting, id).start()
-    assert [line["event"] for line in logged].count("workflow.random_step_keys") == warnings
 
 
 async def test_a_run_that_a_step_debounces_keeps_its_id(actor_system):

@@ -380,8 +380,8 @@ class Trial:
     async def _live(self):
         # This stands in for the wait until the lease of the crashed node expires.
         await self._journal.open(1)
-        for presence in await self._journal.announce("", b""):
-            await self._journal.depart(presence.member)
+        for presence in await self._journal.heartbeat("", b""):
+            await self._journal.leave(presence.member)
         self._operator_is_called, self._race_has_started = asyncio.Event(), asyncio.Event()
         name = f"node-{len(self._systems)}"
         system = ActorSystem(

@@ -8,8 +8,6 @@ from uuid import UUID
 import pytest
 
 from actorkit import ActorSystem, Rejected, Run, step, workflow
-from actorkit.errors import ConfigurationError
-from actorkit.journal.memory import MemoryJournal
 from actorkit.workflow.storage.listing import RunFilter, RunListing
 from tests.support.waiting import until
 
@@ -123,17 +121,6 @@ async def test_steps_are_listed_with_their_outcomes(actor_system):
         await system.get(find_order, "b")(True)
     (rejected,) = await system.steps("find_order/b")
     assert (rejected.key, rejected.status, rejected.error) == ("find_charge#1", "rejected", "no funds")
-
-
-async def test_children_run_on_a_store_without_attributes_and_a_search_says_why_it_fails():
-    journal = MemoryJournal()
-    journal.keeps_run_attributes = False
-    async with ActorSystem(journal, shards=2) as system:
-        await system.get(find_order, "a").with_attributes(customer="acme")()
-        assert (await system.get(find_order, "a").status()).attributes == {"customer": "acme"}
-        assert await ids(system.runs()) == ["for-a", "a"]
-        with pytest.raises(ConfigurationError, match="RunAttributes"):
-            await system.runs(parent="find_order/a").page()
 
 
 async def test_a_wrong_search_is_named(actor_system):

@@ -17,7 +17,7 @@ a crash at this very moment would leave::
             return crash
 
 A crash may lose or keep a batch that was not acknowledged. It must never keep a part of one append, nor a part of a
-batch if the store declares ``multi_stream_atomic``. A store that cannot tell a crash from a loss of commits raises all
+batch unless the store has partitions. A store that cannot tell a crash from a loss of commits raises all
 epochs before its next write.
 """
 
@@ -46,8 +46,8 @@ from actorkit.journal.protocols import (
     Store,
     StoredSnapshot,
 )
-from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, some_append
-from actorkit.testing.contract.promises import fulfilling, pending, promises_of, promising
+from tests.journal.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, some_append
+from tests.journal.contract.promises import fulfilling, pending, promises_of, promising
 
 CrashStore: TypeAlias = Callable[[Store], Awaitable[Store]]
 """Crashes the given store, so that it loses whatever a real crash could lose."""
@@ -82,7 +82,7 @@ def batch(number: int) -> list[Append]:
 
 async def outbox_and_runs_match(store: Store, batches: int) -> bool:
     """Return whether the messages, reminders and runs are the ones that this number of batches leaves."""
-    there = await store.unsettled([message(number) for number in range(BATCHES)])
+    there = await store.unacknowledged([message(number) for number in range(BATCHES)])
     page = await store.read_due([0], until_us=1000, limit=10, skip=())
     reminders = [item.at_us for item in page.items if not item.lane]
     runs = [run.tries for run in await store.read_runs("pool", "running", limit=10)]
@@ -104,7 +104,7 @@ class JournalCrashSpec(StoreSpec):
     async def test_what_was_acknowledged_is_there(self, store: Store, crash: CrashStore) -> None:
         for number in range(BATCHES):
             assert all(isinstance(result, Appended) for result in await store.append(batch(number)))
-        await store.enter_release("digest")
+        await store.register_release("digest")
         await store.save_snapshot(StoredSnapshot("pool/0", 2, 100, b"state"), keep=2)
         before = await logs_of(store)
         left = await crash(store)
@@ -112,7 +112,7 @@ class JournalCrashSpec(StoreSpec):
         assert left.shards == SHARDS
         assert await logs_of(left) == before
         assert await outbox_and_runs_match(left, BATCHES)
-        assert (await left.read_forms()).releases == {"digest": 1}
+        assert (await left.read_schemas()).releases == {"digest": 1}
         assert [snapshot.payload for snapshot in await left.load_snapshots("pool/0")] == [b"state"]
         found = await left.find_key("pool/0", "k3", since_us=0)
         assert found is not None
@@ -121,15 +121,15 @@ class JournalCrashSpec(StoreSpec):
 
     async def test_members_leases_and_epochs_survive(self, store: Store, crash: CrashStore) -> None:
         await store.acquire([2], owner=OWNER)
-        (before,) = await store.announce(OWNER, b"record")
+        (before,) = await store.heartbeat(OWNER, b"record")
         left = await crash(store)
         await left.open(None)
         successor = Presence(SUCCESSOR, before.number + 1, 1, b"")
-        assert await left.announce(SUCCESSOR, b"", joins=True) == [before, successor]
+        assert await left.heartbeat(SUCCESSOR, b"", joins=True) == [before, successor]
         one, two = [each.epoch for each in await left.status([1, 2])]
         assert (one, two) == (1, 2) or min(one, two) > 2, "the epochs must all stay or all rise"
         assert await left.acquire([1, 2], owner=SUCCESSOR) == [Held(1, one, OWNER), Held(2, two, OWNER)]
-        await left.announce(SUCCESSOR, b"", gone=[(OWNER, before.beats)])
+        await left.heartbeat(SUCCESSOR, b"", gone=[(OWNER, before.beats)])
         assert await left.acquire([1, 2], owner=SUCCESSOR) == [Acquired(1, one + 1, 0), Acquired(2, two + 1, 0)]
         late = [some_append(0, stream="pool/2", shard=2, epoch=epoch) for epoch in (2, two + 1)]
         assert await left.append(late) == [Fenced(two + 1), Appended(1)]
@@ -153,9 +153,9 @@ class JournalCrashSpec(StoreSpec):
         writing.cancel()
         left = await crash(store)
         await left.open(None)
-        kept = self._check(await logs_of(left), atomic=left.capabilities.multi_stream_atomic)
+        kept = self._check(await logs_of(left), atomic=left.router is None)
         assert kept >= told, f"{told} batches were acknowledged, {kept} are left"
-        if left.capabilities.multi_stream_atomic:
+        if left.router is None:
             assert await outbox_and_runs_match(left, kept), "messages, reminders or runs are not those of the logs"
         with suppress(asyncio.CancelledError, JournalError):
             await writing
@@ -200,8 +200,8 @@ class JournalCrashSpec(StoreSpec):
     @staticmethod
     async def _successor_continues(left: Store, kept: int) -> None:
         """Check that a successor can take over, and append where the crash left off."""
-        await left.depart(OWNER)
-        await left.announce(SUCCESSOR, b"", joins=True)
+        await left.leave(OWNER)
+        await left.heartbeat(SUCCESSOR, b"", joins=True)
         epoch = (await left.status([2]))[0].epoch + 1
         assert epoch >= 2
         assert await left.acquire([2], owner=SUCCESSOR) == [Acquired(2, epoch, kept)]

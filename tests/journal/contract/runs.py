@@ -17,7 +17,7 @@ from actorkit.journal.protocols import (
     Settlement,
     Store,
 )
-from actorkit.testing.contract.kit import SHARDS, MakeStore, StoreSpec, owing, some_append
+from tests.journal.contract.kit import SHARDS, MakeStore, StoreSpec, owing, some_append
 
 A, B = "transfer/a", "transfer/b"
 RUNNING = RunNote("running", active=True)

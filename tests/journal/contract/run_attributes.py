@@ -6,11 +6,11 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from actorkit.journal.parts import RunAttributes, parts_of
+from actorkit.journal.parts import RunAttributes
 from actorkit.journal.protocols import Append, Appended, Conflict, Fenced, Refused, RunNote, Store
 from actorkit.journal.records import RunKey, RunSearch, StreamOrigin
-from actorkit.testing.contract.kit import StoreSpec, some_append
-from actorkit.testing.contract.runs import HELD, RUNNING, A, B, entry, noting
+from tests.journal.contract.kit import StoreSpec, some_append
+from tests.journal.contract.runs import HELD, RUNNING, A, B, entry, noting
 
 
 def attributed(
@@ -31,14 +31,12 @@ async def _runs_with(index: RunAttributes, name: str, value: str) -> list[RunKey
 
 @pytest.mark.asyncio
 class RunAttributeSpec(StoreSpec):
-    """The tests that a ``Store`` must pass if it has the part ``RunAttributes``."""
+    """The tests of ``RunAttributes``."""
 
     @pytest_asyncio.fixture
     async def attribute_index(self, store: Store) -> RunAttributes:
-        if (index := parts_of(store).run_attributes) is None:
-            pytest.skip("the store keeps no attributes of runs")
-        assert await index.has_attribute_table()
-        return index
+        assert await store.has_attribute_table()
+        return store
 
     async def test_attributes_stay_until_an_append_replaces_them(
         self, store: Store, attribute_index: RunAttributes
@@ -84,15 +82,13 @@ class RunAttributeSpec(StoreSpec):
         self, store: Store, attribute_index: RunAttributes
     ) -> None:
         # Random characters of four bytes, which no index can compress.
-        text = "".join(map(chr, Random(1).sample(range(0x20000, 0x2A000), 900)))  # noqa: S311
+        text = "".join(map(chr, Random(1).sample(range(0x20000, 0x2A000), 900)))
         stream, name, value = f"transfer/\0{text[:255]}", text[256:320], f"\0{text[320:]}"
         assert await store.append([attributed({name: value}, stream=stream)]) == [Appended(0)]
         assert await _runs_with(attribute_index, name, value) == [(100, stream)]
         assert [run.attributes for run in await attribute_index.attributed_runs([stream])] == [{name: value}]
 
     async def test_a_reused_id_inherits_no_attributes(self, store: Store, attribute_index: RunAttributes) -> None:
-        if parts_of(store).removals is None:
-            pytest.skip("the store removes no runs")
         await store.use_feature("deletion")
         await store.append([attributed({"a": "1"})])
         await store.append([deleting(0), attributed({"b": "1"}, time_us=200)])

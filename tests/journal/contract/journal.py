@@ -16,7 +16,6 @@ import pytest
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
 from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.engine.checks import INT64_MAX, TAIL_MAX_BYTES
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -33,20 +32,20 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
 )
 from actorkit.journal.records import OUTCOME_MAX_BYTES, UNDECIDED, KeyCursor
-from actorkit.testing.contract.kit import (
+from tests.journal.contract.kit import (
     OWNER,
     SHARDS,
     MakeStore,
     outcome_of,
     some_append,
 )
-from actorkit.testing.contract.members import MemberSpec
-from actorkit.testing.contract.outbox import DueSpec
-from actorkit.testing.contract.parts import PartsSpec
-from actorkit.testing.contract.promises import PromiseSpec
-from actorkit.testing.contract.run_attributes import RunAttributeSpec
-from actorkit.testing.contract.runs import RunSpec
-from actorkit.testing.contract.shared import SharedSpec
+from tests.journal.contract.members import MemberSpec
+from tests.journal.contract.outbox import DueSpec
+from tests.journal.contract.parts import PartsSpec
+from tests.journal.contract.promises import PromiseSpec
+from tests.journal.contract.run_attributes import RunAttributeSpec
+from tests.journal.contract.runs import RunSpec
+from tests.journal.contract.shared import SharedSpec
 
 PAYLOADS = (
     *(bytes([byte]) for byte in range(256)),
@@ -98,18 +97,18 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         form = EventForm("pool", "Added", 1, "x", 1)
         first = some_append(0, b"1", b"2", key="k", outcome=b"o", forms=(form,))
         await store.append([first, outcome_of(2, b"no", key="l")])
-        await store.enter_release("digest")
+        await store.register_release("digest")
         await store.save_snapshot(StoredSnapshot("pool/a", 2, 100, b"state"), keep=2)
         before, secret = await store.read_log(0, after=0, limit=10), store.secret
-        members = [each.member for each in await store.announce("nobody", b"")]
+        members = [each.member for each in await store.heartbeat("nobody", b"")]
         await store.close()
         again = make()
         await again.open(None)
         assert again.shards == SHARDS
         assert await again.read_log(0, after=0, limit=10) == before
-        assert await again.read_forms() == StoredForms([form], {"digest": 1})
+        assert await again.read_schemas() == StoredForms([form], {"digest": 1})
         assert again.secret == secret
-        assert [each.member for each in await again.announce("nobody", b"")] == members == [OWNER]
+        assert [each.member for each in await again.heartbeat("nobody", b"")] == members == [OWNER]
         assert [s.payload for s in await again.load_snapshots("pool/a")] == [b"state"]
         assert await again.append([some_append(2), some_append(0)]) == [Appended(4), Conflict(3)]
         await again.close()
@@ -395,21 +394,18 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         for (stream, key, since_us), outcome in list(expected.items())[599:]:
             found = await store.find_key(stream, key, since_us=since_us)
             assert (found and found.outcome) == (large if outcome == UNDECIDED else outcome)
-        if (bulk := parts_of(store).bulk) is not None:
-            assert await bulk.find_keys(list(expected)) == list(expected.values())
-            not_text, stored = await bulk.find_keys([("pool/a", "\ud800", 0), ("pool/a", "a", 0)])
-            assert not_text in (None, UNDECIDED)
-            assert stored in (b"\xff", UNDECIDED)
+        assert await store.find_keys(list(expected)) == list(expected.values())
+        not_text, stored = await store.find_keys([("pool/a", "\ud800", 0), ("pool/a", "a", 0)])
+        assert not_text in (None, UNDECIDED)
+        assert stored in (b"\xff", UNDECIDED)
 
     async def test_pages_of_fingerprints_have_the_keys_since_a_time(self, store: Store) -> None:
         times = {"old": 9, "a\0b": 10, 'é"': 10, **{f"tie {n}": 11 for n in range(7)}, "new": 12}
         await store.append([outcome_of(0, b"o", key=key, time_us=time_us) for key, time_us in times.items()])
-        if (part := parts_of(store).key_pages) is None:
-            return
         cursor: KeyCursor | None = KeyCursor("pool/a", 10, INT64_MAX, INT64_MAX)
         found: list[bytes] = []
         while cursor is not None:
-            empty, page = await part.read_fingerprints([cursor._replace(stream="pool/b"), cursor], limit=3)
+            empty, page = await store.read_fingerprints([cursor._replace(stream="pool/b"), cursor], limit=3)
             assert empty == (b"", None)
             assert len(page.fingerprints) <= 3 * 4
             found += [page.fingerprints[n : n + 4] for n in range(0, len(page.fingerprints), 4)]
@@ -417,12 +413,9 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         assert sorted(found) == sorted(fingerprint(key) for key in times if key != "old")
 
     async def test_one_page_has_all_keys_of_a_small_stream_but_no_expired_one(self, store: Store) -> None:
-        part = parts_of(store).key_pages
-        if part is None:
-            return
         await store.append([outcome_of(0, b"o", key=key, time_us=time_us) for time_us, key in enumerate("cab", 10)])
         cursors = [KeyCursor("pool/a", since_us, INT64_MAX, INT64_MAX) for since_us in (10, 11, 13)]
-        for page, keys in zip(await part.read_fingerprints(cursors, limit=4), ("cab", "ab", ""), strict=True):
+        for page, keys in zip(await store.read_fingerprints(cursors, limit=4), ("cab", "ab", ""), strict=True):
             found = [page.fingerprints[n : n + 4] for n in range(0, len(page.fingerprints), 4)]
             assert sorted(found) == sorted(map(fingerprint, keys))
             assert page.next is None
@@ -432,11 +425,10 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         await store.append([*appends, outcome_of(5, b"no", key="k")])
         events = await store.read_stream("pool/a", after=1, limit=3)
         assert [event.metadata for event in events] == [b"\0\1", b"\0\2", b"\0\3"]
-        if (bulk := parts_of(store).bulk) is not None:
-            times_us, metadata = await bulk.skim_events("pool/a", first=2, last=4)
-            assert sorted(times_us) == [1, 2, 3]
-            assert sorted(metadata[n : n + 2] for n in range(0, len(metadata), 2)) == [e.metadata for e in events]
-            assert await bulk.skim_events("pool/b", first=1, last=9) == ([], b"")
+        times_us, metadata = await store.skim_events("pool/a", first=2, last=4)
+        assert sorted(times_us) == [1, 2, 3]
+        assert sorted(metadata[n : n + 2] for n in range(0, len(metadata), 2)) == [e.metadata for e in events]
+        assert await store.skim_events("pool/b", first=1, last=9) == ([], b"")
 
     # ----------------------------------------------------------------------------------------------------- snapshots
 
@@ -455,16 +447,13 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         assert len(await store.load_snapshots("pool/b")) == 1
 
     async def test_a_group_of_snapshots_is_stored_as_they_are_one_by_one(self, store: Store) -> None:
-        groups = parts_of(store).snapshot_groups
-        if groups is None:
-            return
         streams = [f"pool/{n}" for n in range(600)]
         await store.append([some_append(0, b"1", b"2", b"3", stream=stream) for stream in streams])
-        await groups.save_snapshots([], keep=2)
+        await store.save_snapshots([], keep=2)
         for sequence in (1, 3, 2):
             payload = bytes([0, 255, sequence])
-            await groups.save_snapshots([StoredSnapshot(each, sequence, 100, payload) for each in streams], keep=2)
-        await groups.save_snapshots([StoredSnapshot(streams[0], 3, 101, b"again")], keep=2)
+            await store.save_snapshots([StoredSnapshot(each, sequence, 100, payload) for each in streams], keep=2)
+        await store.save_snapshots([StoredSnapshot(streams[0], 3, 101, b"again")], keep=2)
         assert (await store.load_snapshots(streams[0]))[0] == StoredSnapshot(streams[0], 3, 101, b"again")
         for stream in (streams[1], *streams[510:514], streams[-1]):
             expected = [StoredSnapshot(stream, sequence, 100, bytes([0, 255, sequence])) for sequence in (3, 2)]
@@ -472,31 +461,22 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         assert await store.delete_snapshots("pool", limit=9_999) == 2 * len(streams)
 
     async def test_a_group_skips_the_snapshots_of_events_that_the_store_lacks(self, store: Store) -> None:
-        groups = parts_of(store).snapshot_groups
-        if groups is None:
-            return
         await store.append([some_append(0, stream="pool/a"), some_append(0, stream="pool/b")])
         sequences = {"pool/a": 1, "pool/b": 2, "pool/c": 1}
-        await groups.save_snapshots([StoredSnapshot(*each, 100, b"state") for each in sequences.items()], keep=2)
+        await store.save_snapshots([StoredSnapshot(*each, 100, b"state") for each in sequences.items()], keep=2)
         assert [stream for stream in sequences if await store.load_snapshots(stream)] == ["pool/a"]
 
     async def test_a_skim_has_some_entity_types_and_the_first_record_of_each_other_kind(self, store: Store) -> None:
-        skims = parts_of(store).skims
-        if skims is None:
-            return
         streams = ["b/1", "b/2", "b/3", "é🙂/\0", "é🙂x/1", "é🙂x/2", "é🙂/a/b", "b/4", "b/5"]
         for stream in streams:
             await store.append([some_append(0, stream=stream)])
         log = await store.read_logs({0: (0, 9)})
         expected = [record for record in log if record.stream not in ("b/3", "é🙂x/2", "b/4")]
-        assert await skims.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=6) == expected
-        assert await skims.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=5) == []
-        assert await skims.skim_logs({0: (0, 10)}, ["é🙂/"], stored=10, limit=9) == []
+        assert await store.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=6) == expected
+        assert await store.skim_logs({0: (0, 9)}, ["é🙂/"], stored=9, limit=5) == []
+        assert await store.skim_logs({0: (0, 10)}, ["é🙂/"], stored=10, limit=9) == []
 
     async def test_tails_have_what_the_single_reads_return(self, store: Store) -> None:
-        tails = parts_of(store).tails
-        if tails is None:
-            return
         snapshots = {"pool/at the end": 4, "pool/é\0": 2, "pool/at the limit": 1, "pool/ahead": 5, "pool/long": 1}
         for stream, sequence in snapshots.items():
             await store.append([some_append(0, b"\xff", b"", key="k", outcome=b"o", stream=stream)])
@@ -505,24 +485,21 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
             await store.save_snapshot(StoredSnapshot(stream, sequence, 100, b"\0\xffstate"), keep=2)
         await store.append([some_append(4, stream="pool/long"), some_append(0, stream="pool/no snapshot")])
         others = [f"pool/new {n}" for n in range(600)]
-        found = await tails.read_tails([*others, *snapshots, "pool/no snapshot"], limit=3)
+        found = await store.read_tails([*others, *snapshots, "pool/no snapshot"], limit=3)
         assert sorted(tail.snapshot.stream for tail in found) == ["pool/at the end", "pool/at the limit", "pool/é\0"]
         for snapshot, last, events in found:
             assert [snapshot] == await store.load_snapshots(snapshot.stream, limit=1)
             assert [last] == await store.read_stream(snapshot.stream, after=snapshot.sequence - 1, limit=1)
             assert events == await store.read_events(snapshot.stream, after=snapshot.sequence, limit=9)
-        assert await tails.read_tails(others[:1], limit=3) == []
+        assert await store.read_tails(others[:1], limit=3) == []
 
     async def test_large_tails_are_left_out(self, store: Store) -> None:
-        tails = parts_of(store).tails
-        if tails is None:
-            return
         half = bytes(TAIL_MAX_BYTES // 2)
         payloads = {"pool/fits": (b"", half), "pool/large events": (b"", half, b"x"), "pool/large last": (half, b"x")}
         for stream, events in payloads.items():
             await store.append([some_append(0, *events, stream=stream)])
             await store.save_snapshot(StoredSnapshot(stream, 1, 100, half), keep=1)
-        (tail,) = await tails.read_tails(list(payloads), limit=9)
+        (tail,) = await store.read_tails(list(payloads), limit=9)
         assert tail.snapshot.stream == "pool/fits"
         assert list(tail.events.payloads) == [half]
 
@@ -552,25 +529,25 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
             *(Fenced, Conflict, Refused, Refused),
             *(Appended, Appended),
         ]
-        assert sorted((await store.read_forms()).forms) == [added, other]
+        assert sorted((await store.read_schemas()).forms) == [added, other]
 
     async def test_a_form_keeps_the_release_that_has_stored_it_first(self, store: Store) -> None:
         first = EventForm("pool", "Added", 1, "x", 1)
         later = [first._replace(release=2), first._replace(release=2, version=2), first._replace(release=2, form="y")]
         await store.append([some_append(0, forms=(first,))])
         await store.append([some_append(1, forms=tuple(later))])
-        assert sorted((await store.read_forms()).forms) == sorted([first, *later[1:]])
+        assert sorted((await store.read_schemas()).forms) == sorted([first, *later[1:]])
 
     async def test_releases_are_numbered_in_the_order_of_their_first_start(self, store: Store) -> None:
-        assert (await store.read_forms()).releases == {}
-        assert [await store.enter_release(digest) for digest in ("b", "a", "b", "c")] == [1, 2, 1, 3]
-        assert (await store.read_forms()).releases == {"b": 1, "a": 2, "c": 3}
+        assert (await store.read_schemas()).releases == {}
+        assert [await store.register_release(digest) for digest in ("b", "a", "b", "c")] == [1, 2, 1, 3]
+        assert (await store.read_schemas()).releases == {"b": 1, "a": 2, "c": 3}
 
     async def test_forgotten_forms_are_gone_and_the_events_stay(self, store: Store) -> None:
         forms = [EventForm(type, event, 1, "x", 1) for type in ("pool", "door") for event in ("Added", "Gone")]
         await store.append([some_append(0, forms=tuple(forms))])
-        assert await store.forget_forms("pool", "Gone") == 1
-        assert await store.forget_forms("pool", "Gone") == 0
-        assert await store.forget_forms("door") == 2
-        assert (await store.read_forms()).forms == forms[:1]
+        assert await store.forget_schemas("pool", "Gone") == 1
+        assert await store.forget_schemas("pool", "Gone") == 0
+        assert await store.forget_schemas("door") == 2
+        assert (await store.read_schemas()).forms == forms[:1]
         assert len(await store.read_stream("pool/a", after=0, limit=9)) == 1

@@ -1,10 +1,10 @@
-"""The contract of stream starts and of the removal of records, as tests. Only a ``RemovalStore`` has to meet it."""
+"""The contract of stream starts and of the removal of records, as tests."""
 
 import msgspec
 import pytest
 
 from actorkit.journal.engine.checks import INT64_MAX
-from actorkit.journal.parts import Removals, parts_of
+from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import (
     Append,
     Appended,
@@ -21,9 +21,9 @@ from actorkit.journal.protocols import (
     StreamOrigin,
 )
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import DELETED_TYPE, Beginning, Oldest, OldestQuery
-from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
-from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
+from actorkit.journal.records import DELETED_TYPE, Beginning, Gap, Oldest, OldestQuery, PendingOrigin, Removal
+from actorkit.journal.removal import gaps_of
+from tests.journal.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 
 A, B = "pool/a", "pool/b"
 _FIRST = PendingOrigin(-1, "", 0)
@@ -47,9 +47,7 @@ def _whole(records: list[Recorded]) -> Removal:
 
 async def _removing(store: Store) -> Removals:
     await store.use_feature("retention")
-    removing = parts_of(store).removals
-    assert removing is not None
-    return removing
+    return store
 
 
 async def _events(store: Store, stream: str = A) -> list[Recorded]:
@@ -110,8 +108,6 @@ class RemovalSpec(StoreSpec):
                 *(outcome_of(n, b"no", key="k", stream=f"pool/{id}") for id, n in zip("bcd", (1, 2, 0), strict=True)),
             ]
         )
-        if parts_of(store).scan is None:
-            return
         scanned = await scan_streams(store, "pool", after="", limit=9)
         assert [each.stream for each in scanned] == [f"pool/{id}" for id in "abcde"]
         assert [(each.is_deleted, each.has_leftovers) for each in scanned] == [
@@ -148,15 +144,12 @@ class RemovalSpec(StoreSpec):
     @pytest.mark.asyncio
     async def test_a_late_group_of_snapshots_does_not_undo_a_deletion(self, store: Store) -> None:
         await _removing(store)
-        groups = parts_of(store).snapshot_groups
-        if groups is None:
-            return
         deletion = _origin(1, deletes=True, events=(NewEvent(DELETED_TYPE, 1, b""),))
         await store.append([some_append(0), some_append(0, stream=B), deletion, some_append(2)])
-        await groups.save_snapshots([StoredSnapshot(stream, 1, 100, b"state") for stream in (A, B)], keep=2)
+        await store.save_snapshots([StoredSnapshot(stream, 1, 100, b"state") for stream in (A, B)], keep=2)
         assert await store.load_snapshots(A) == []
         assert len(await store.load_snapshots(B)) == 1
-        await groups.save_snapshots([StoredSnapshot(A, 3, 102, b"the next life")], keep=2)
+        await store.save_snapshots([StoredSnapshot(A, 3, 102, b"the next life")], keep=2)
         assert len(await store.load_snapshots(A)) == 1
 
     @pytest.mark.asyncio
@@ -220,9 +213,6 @@ class RemovalSpec(StoreSpec):
 
     @pytest.mark.asyncio
     async def test_the_beginnings_of_streams_skip_plain_events(self, store: Store) -> None:
-        part = parts_of(store).oldest
-        if part is None:
-            return
         keyed = some_append(2, key="old", outcome=b"done")
         later = msgspec.structs.replace(outcome_of(3, b"no", key="new"), time_us=keyed.time_us + 10)
         await store.append([some_append(0), some_append(1), keyed, later, some_append(0, stream=B)])
@@ -231,31 +221,28 @@ class RemovalSpec(StoreSpec):
         assert outcome is not None
         query = OldestQuery(one.type, until_us=INT64_MAX, mark=b"no such mark", keys_since_us=0, max_bytes=999)
 
-        found = await part.read_oldest({A: 9, B: 9, "pool/unknown": 9}, query)
+        found = await store.read_oldest({A: 9, B: 9, "pool/unknown": 9}, query)
         assert found.pop(A) == Oldest([(one.position, 1)], [two, three], [outcome], three.time_us, None)
         assert found == {B: Oldest([], await _events(store, B), [], None, None)}
-        found = await part.read_oldest({A: 2}, query._replace(keys_since_us=outcome.time_us))
+        found = await store.read_oldest({A: 2}, query._replace(keys_since_us=outcome.time_us))
         assert found == {A: Oldest([(one.position, 1)], [two], [], three.time_us, outcome.position)}
         for strict in (query._replace(type="other"), query._replace(until_us=-1), query._replace(mark=one.metadata)):
-            assert await part.read_oldest({A: 2}, strict) == {A: Oldest([], [one, two], [], three.time_us, None)}
-        found = await part.read_oldest({A: 9}, query._replace(max_bytes=len(two.payload)))
+            assert await store.read_oldest({A: 2}, strict) == {A: Oldest([], [one, two], [], three.time_us, None)}
+        found = await store.read_oldest({A: 9}, query._replace(max_bytes=len(two.payload)))
         assert found == {A: Oldest([], [], [], three.time_us, None)}
 
     @pytest.mark.asyncio
     async def test_a_beginning_has_the_first_event_that_is_left_and_the_oldest_key(self, store: Store) -> None:
-        part = parts_of(store).beginnings
-        if part is None:
-            return
         removing = await _removing(store)
         keyed = some_append(2, key="old", outcome=b"done")
         later = msgspec.structs.replace(outcome_of(3, b"no", key="new"), time_us=keyed.time_us + 10)
         await store.append([some_append(0), some_append(1), keyed, later, some_append(0, stream=B)])
         one, two, three = await _events(store)
-        found = await part.read_beginnings([A, B, "pool/unknown"])
+        found = await store.read_beginnings([A, B, "pool/unknown"])
         assert found == {A: Beginning(1, three.time_us), B: Beginning(1, 0)}
 
         assert await removing.remove_records([_before(two, [one])]) == [True]
-        assert await part.read_beginnings([A]) == {A: Beginning(2, three.time_us)}
+        assert await store.read_beginnings([A]) == {A: Beginning(2, three.time_us)}
 
     @pytest.mark.asyncio
     async def test_gaps_of_different_epochs_stay_apart(self, store: Store) -> None:

@@ -1,10 +1,10 @@
-"""The contract of promises, as tests. ``JournalSpec`` includes it, and skips it for a store without ``Promises``."""
+"""The contract of promises, as tests. ``JournalSpec`` includes it."""
 
 import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from actorkit.journal.parts import Promises, parts_of
+from actorkit.journal.parts import Promises
 from actorkit.journal.protocols import (
     Append,
     Appended,
@@ -19,26 +19,21 @@ from actorkit.journal.protocols import (
     Store,
 )
 from actorkit.journal.records import GUARD
-from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, outcome_of, owing, some_append
+from tests.journal.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, outcome_of, owing, some_append
 
 _FIRST = (-1, "")
 B, C = Promise(1, 1, "pool/b", b"for b"), Promise(2, 1, "pool/c", b"for c")
 
 
 async def promises_of(store: Store) -> Promises:
-    """Make the store ready for promises, as a node does. Skip the test if the store lacks the part."""
-    part = parts_of(store).promises
-    if part is None:
-        pytest.skip("the store lacks the part Promises")
+    """Make the store ready for promises, as a node does."""
     await store.use_feature("transactions")
-    return part
+    return store
 
 
 async def pending(store: Store) -> list[tuple[str, bytes]]:
     """Return the stream and the body of each promise that the store has."""
-    part = parts_of(store).promises
-    assert part is not None
-    found = await part.read_promises(range(store.shards), after=_FIRST, limit=10_000)
+    found = await store.read_promises(range(store.shards), after=_FIRST, limit=10_000)
     return [(each.stream, each.body) for each in found]
 
 
@@ -56,7 +51,7 @@ def joined(first: Append, *others: Append) -> list[Append]:
 
 @pytest.mark.asyncio
 class PromiseSpec(StoreSpec):
-    """The tests that a ``Store`` must pass if it has the part ``Promises``."""
+    """The tests of ``Promises``."""
 
     @pytest_asyncio.fixture
     async def promises(self, store: Store) -> Promises:
@@ -64,12 +59,12 @@ class PromiseSpec(StoreSpec):
 
     @pytest_asyncio.fixture
     async def joining(self, store: Store, promises: Promises) -> Store:
-        if not store.capabilities.joins_appends:
-            pytest.skip("the store lacks the capability joins_appends")
+        if store.router is not None:
+            pytest.skip("a router does not join appends")
         return store
 
     async def test_a_journal_that_never_had_a_transaction_has_no_promises(self, store: Store) -> None:
-        assert parts_of(store).promises is None or await pending(store) == []
+        assert await pending(store) == []
 
     async def test_an_append_stores_its_promises_and_leaves_their_logs_alone(
         self, store: Store, promises: Promises
@@ -81,7 +76,7 @@ class PromiseSpec(StoreSpec):
         assert [(each.epoch, each.head) for each in await store.status()] == [(1, 1), (1, 0), (1, 0), (1, 0)]
 
     async def test_a_guard_is_checked_like_a_promise_and_not_kept(self, store: Store, promises: Promises) -> None:
-        if not store.capabilities.checks_guards:
+        if store.router is not None:
             # A reader then sends an ordinary promise, which the store must keep.
             assert await store.append([promising(some_append(0), B)]) == [Appended(1)]
             assert await pending(store) == [("pool/b", b"for b")]
@@ -192,8 +187,8 @@ class PromiseSpec(StoreSpec):
 
     async def test_the_next_owner_finds_a_promise_and_fulfils_it(self, store: Store, promises: Promises) -> None:
         await store.append([promising(some_append(0), B)])
-        await store.depart(OWNER)
-        await store.announce("node-2#b", b"", joins=True)
+        await store.leave(OWNER)
+        await store.heartbeat("node-2#b", b"", joins=True)
         await store.acquire([1], owner="node-2#b")
         assert await promises.read_promises([1], after=_FIRST, limit=9) == [replace(B, epoch=0)]
         own = fulfilling(some_append(0, stream="pool/b", shard=1))
@@ -244,7 +239,7 @@ class PromiseSpec(StoreSpec):
         await store.open(SHARDS)
         try:
             await promises_of(store)
-            await store.announce(OWNER, b"", joins=True)
+            await store.heartbeat(OWNER, b"", joins=True)
             await store.acquire([0], owner=OWNER)
             assert await store.append([promising(some_append(0), replace(B, epoch=0))]) == [Outdated((1,))]
         finally:

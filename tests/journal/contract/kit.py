@@ -104,7 +104,7 @@ def owing(
 
 async def take_shards(store: Store, shards: Sequence[int], *, owner: str = OWNER) -> list[Acquired | Held]:
     """Make ``owner`` a member of ``store`` if necessary, acquire ``shards`` for it, and return the results."""
-    await store.announce(owner, b"", joins=True)
+    await store.heartbeat(owner, b"", joins=True)
     return await store.acquire(shards, owner=owner)
 
 

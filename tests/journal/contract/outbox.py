@@ -23,7 +23,7 @@ from actorkit.journal.protocols import (
     Store,
     StoredSnapshot,
 )
-from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, owing, some_append
+from tests.journal.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, owing, some_append
 
 A, B, C = "pool/a", "pool/b", "pool/c"
 FIRST = 1 << 12
@@ -51,7 +51,7 @@ async def everything(store: Store) -> tuple[list[list[Recorded]], DuePage, list[
     """Read all stored data that an append can change."""
     logs = [await store.read_log(shard, after=0, limit=1000) for shard in range(SHARDS)]
     page = await store.read_due(range(SHARDS), until_us=1 << 60, limit=1000, skip=())
-    return logs, page, await store.read_refused(after=0, limit=1000)
+    return logs, page, await store.read_rejected(after=0, limit=1000)
 
 
 @pytest.mark.asyncio
@@ -120,7 +120,7 @@ class DueSpec(StoreSpec):
     async def test_as_many_messages_as_an_append_may_have(self, store: Store) -> None:
         sends = tuple(Sending(f"pool/{n % 7}", b"%d" % n) for n in range(4096))
         assert await store.append([owing(expected=0, sends=sends)]) == [Appended(1)]
-        there = await store.unsettled([Settlement(A, FIRST + n) for n in (0, 1, 4095, 4096)])
+        there = await store.unacknowledged([Settlement(A, FIRST + n) for n in (0, 1, 4095, 4096)])
         assert there == [True, True, True, False]
         assert isinstance((await store.append([owing(expected=0, sends=(*sends, Sending(A, b"")))]))[0], Refused)
 
@@ -187,10 +187,10 @@ class DueSpec(StoreSpec):
         assert len(numbers) == count
         for second in (0, 1):
             settles = [Settlement(senders[n], numbers[n] | second) for n in range(count)]
-            assert await store.unsettled(settles) == [True] * count
+            assert await store.unacknowledged(settles) == [True] * count
             batch = [settling(second, settles[n], stream=receivers[n], shard=n % 4) for n in range(count)]
             assert all(isinstance(result, Appended) for result in await store.append(batch))
-            assert await store.unsettled(settles) == [False] * count
+            assert await store.unacknowledged(settles) == [False] * count
             left = await store.read_due(range(SHARDS), until_us=1000, limit=2 * count, skip=())
             assert len(left.items) == (0 if second else count)
             assert all(item.calls == ((numbers[int(item.stream[6:])] | 1, b"2"),) for item in left.items)
@@ -209,11 +209,11 @@ class DueSpec(StoreSpec):
             Settlement(A, 500),
             Settlement(B, FIRST),
         ]
-        assert await store.unsettled(asked) == [True, True, True, True, False, False, False, False]
+        assert await store.unacknowledged(asked) == [True, True, True, True, False, False, False, False]
         await store.append([settling(0, asked[0]), owing(settles=asked[3])])
-        assert await store.unsettled(asked) == [False, True, True, False, False, False, False, False]
-        assert await store.unsettled(asked * 100) == [False, True, True, False, False, False, False, False] * 100
-        assert await store.unsettled([]) == []
+        assert await store.unacknowledged(asked) == [False, True, True, False, False, False, False, False]
+        assert await store.unacknowledged(asked * 100) == [False, True, True, False, False, False, False, False] * 100
+        assert await store.unacknowledged([]) == []
 
     # ---------------------------------------------------------------------------------------------------------- fence
 
@@ -388,26 +388,26 @@ class DueSpec(StoreSpec):
         ]
         assert await store.append(refusing) == [Appended(0), Appended(1)]
         assert await store.append(refusing) == [Gone(), Gone()]
-        first, second = await store.read_refused(after=0, limit=9)
+        first, second = await store.read_rejected(after=0, limit=9)
         assert first == RefusedCall(first.id, A, B, b"1", b"no", 200)
         assert second == RefusedCall(second.id, A, A, b"c", b"", 600)
         assert first.id < second.id
-        assert await store.read_refused(after=first.id, limit=9) == [second]
-        assert await store.read_refused(after=0, limit=1) == [first]
-        assert await store.drop_refused(second.id)
-        assert not await store.drop_refused(second.id)
-        assert not await store.retry_refused(second.id)
-        assert await store.read_refused(after=0, limit=9) == [first]
+        assert await store.read_rejected(after=first.id, limit=9) == [second]
+        assert await store.read_rejected(after=0, limit=1) == [first]
+        assert await store.drop_rejected(second.id)
+        assert not await store.drop_rejected(second.id)
+        assert not await store.retry_rejected(second.id)
+        assert await store.read_rejected(after=0, limit=9) == [first]
         await store.append([owing(stream=B, shard=1, settles=Settlement(A, FIRST | 1, refusal=b"no"))])
-        assert (await store.read_refused(after=first.id, limit=9))[0].id > second.id
+        assert (await store.read_rejected(after=first.id, limit=9))[0].id > second.id
 
     async def test_a_refused_message_comes_back_before_newer_ones(self, store: Store) -> None:
         await store.append([sending(0, b"1", b"2", b"3")])
         await store.append([owing(stream=B, shard=1, settles=Settlement(A, FIRST | 1, refusal=b"no"))])
         await store.append([owing(lanes=(Lane(B, 900, 4),))])
-        (refused,) = await store.read_refused(after=0, limit=9)
-        assert await store.retry_refused(refused.id)
-        assert await store.read_refused(after=0, limit=9) == []
+        (refused,) = await store.read_rejected(after=0, limit=9)
+        assert await store.retry_rejected(refused.id)
+        assert await store.read_rejected(after=0, limit=9) == []
         (item,) = await due(store, 100)
         assert item.calls == ((FIRST, b"1"), (FIRST | 1, b"2"), (FIRST | 2, b"3"))
         assert item.tries == 0
@@ -418,20 +418,20 @@ class DueSpec(StoreSpec):
         await store.append([owing(stream=B, shard=1, time_us=200, settles=Settlement(C, FIRST, refusal=b"no"))])
         await store.append([owing(stream=C, shard=2, lanes=(Lane(B, 900, 1),))])
         assert await due(store) == []
-        (refused,) = await store.read_refused(after=0, limit=9)
-        assert await store.retry_refused(refused.id)
+        (refused,) = await store.read_rejected(after=0, limit=9)
+        assert await store.retry_rejected(refused.id)
         assert await due(store, 200) == [Due(2, C, B, lane=True, at_us=200, tries=0, calls=((FIRST, b"1"),))]
 
     async def test_a_refused_reminder_comes_back_as_a_message_before_all_others(self, store: Store) -> None:
         await store.append([owing(reminders=(Reminder("r", 500, b"c"),)), sending(0, b"1", to=A)])
         await store.append([owing(settles=Settlement(A, 500, "r", refusal=b"no"), reminders=(Reminder("r", 700),))])
-        (refused,) = await store.read_refused(after=0, limit=9)
-        assert await store.retry_refused(refused.id)
+        (refused,) = await store.read_rejected(after=0, limit=9)
+        assert await store.retry_rejected(refused.id)
         reminder, lane = await due(store)
         assert reminder.calls == ((700, b""),)
         assert [call for _, call in lane.calls] == [b"c", b"1"]
         again = Settlement(A, lane.calls[0][0])
-        assert await store.unsettled([again]) == [True]
+        assert await store.unacknowledged([again]) == [True]
         assert await store.append([settling(1, again, stream=A, shard=0)]) == [Appended(2)]
 
     # -------------------------------------------------------------------------------------------- what cannot be stored

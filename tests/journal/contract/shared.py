@@ -22,8 +22,8 @@ from actorkit.journal.protocols import (
     Settlement,
     Store,
 )
-from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, owing, some_append, take_shards
-from actorkit.testing.contract.promises import fulfilling, pending, promises_of, promising
+from tests.journal.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, owing, some_append, take_shards
+from tests.journal.contract.promises import fulfilling, pending, promises_of, promising
 
 _ROUNDS = 25
 
@@ -46,9 +46,9 @@ class SharedSpec(StoreSpec):
         self, store: Store, other: Store
     ) -> None:
         names = [f"node-{number}#x" for number in range(2, 2 + _ROUNDS)]
-        joining = [(store, other)[number % 2].announce(name, b"", joins=True) for number, name in enumerate(names)]
+        joining = [(store, other)[number % 2].heartbeat(name, b"", joins=True) for number, name in enumerate(names)]
         seen = await asyncio.gather(*joining)
-        everybody = await store.announce(OWNER, b"")
+        everybody = await store.heartbeat(OWNER, b"")
         assert sorted(each.member for each in everybody) == sorted([OWNER, *names])
         numbers = {each.member: each.number for each in everybody}
         assert len(set(numbers.values())) == len(numbers)
@@ -57,18 +57,18 @@ class SharedSpec(StoreSpec):
             before = {each for each, number in numbers.items() if number <= numbers[name]}
             assert before <= {each.member for each in members}, f"{name} was not told of all that were there"
         again = await asyncio.gather(
-            *((store, other)[number % 2].announce(name, b"") for number, name in enumerate(names))
+            *((store, other)[number % 2].heartbeat(name, b"") for number, name in enumerate(names))
         )
         assert all({each.member for each in members} == set(numbers) for members in again)
 
     async def test_a_member_that_several_say_is_gone_is_gone_for_all_of_them(self, store: Store, other: Store) -> None:
         for name in ("node-2#b", "node-3#c"):
-            await store.announce(name, b"", joins=True)
+            await store.heartbeat(name, b"", joins=True)
         for number in range(_ROUNDS):
             still = f"still-{number}"
-            await store.announce(still, b"", joins=True)
+            await store.heartbeat(still, b"", joins=True)
             left = await asyncio.gather(
-                store.announce("node-2#b", b"", gone=[(still, 1)]), other.announce("node-3#c", b"", gone=[(still, 1)])
+                store.heartbeat("node-2#b", b"", gone=[(still, 1)]), other.heartbeat("node-3#c", b"", gone=[(still, 1)])
             )
             assert [[each.member for each in members] for members in left] == [[OWNER, "node-2#b", "node-3#c"]] * 2
 
@@ -77,19 +77,19 @@ class SharedSpec(StoreSpec):
         for number in range(_ROUNDS):
             first, second = f"first-{number}", f"second-{number}"
             for name in (first, second):
-                await store.announce(name, b"", joins=True)
+                await store.heartbeat(name, b"", joins=True)
             left = await asyncio.gather(
-                store.announce(first, b"", gone=[(second, 1)]), other.announce(second, b"", gone=[(first, 1)])
+                store.heartbeat(first, b"", gone=[(second, 1)]), other.heartbeat(second, b"", gone=[(first, 1)])
             )
             names = [[each.member for each in members] for members in left]
             assert names in ([[OWNER, first]] * 2, [[OWNER, second]] * 2)
-            await store.depart(names[0][1])
+            await store.leave(names[0][1])
 
     async def test_of_two_members_that_want_a_shard_one_has_it(self, store: Store, other: Store) -> None:
         wanting = {"node-2#b": store, "node-3#c": other}
         for name, each in wanting.items():
-            await each.announce(name, b"", joins=True)
-        await store.depart(OWNER)
+            await each.heartbeat(name, b"", joins=True)
+        await store.leave(OWNER)
         for _ in range(_ROUNDS):
             answers = await asyncio.gather(*(each.acquire(range(SHARDS), owner=name) for name, each in wanting.items()))
             owners = [status.owner for status in await store.status()]
