@@ -43,8 +43,8 @@ def released(tmp_path_factory):
 async def test_a_feature_waits_for_old_nodes_to_stop_and_then_locks_them_out(released, url):
     async with old(released, OLD_NODE, url) as node, opened(url) as store:
         assert node.ready, node.said
-        with pytest.raises(ConfigurationError, match="archive"):
-            await store.use_feature("archive")
+        with pytest.raises(ConfigurationError, match="release_0_10"):
+            await store.use_feature("release_0_10")
         assert await store.features() == set()
     async with old(released, OLD_LATE_JOINER, url) as late, opened(url) as store:
         assert late.ready, late.said

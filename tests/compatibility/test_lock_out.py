@@ -130,9 +130,8 @@ def test_an_old_node_with_a_long_lease_counts_as_running_between_its_heartbeats(
 
 
 @pytest.mark.thorough
-async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path, monkeypatch):
+async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path):
     """A backup that was taken during an earlier upgrade has such members."""
-    monkeypatch.setattr("actorkit.journal.engine.features._POLL_S", 0.01)
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store:
         record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "0.3"})
@@ -140,4 +139,4 @@ async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path,
         await store.heartbeat("previous#1", heartbeat_of(PREVIOUS_RELEASE, *SUPPORTED.values()), joins=True)
         async with ActorSystem(url):
             assert "release_0_10" in await store.features()
-            assert "old#1" in [each.member for each in await store.list_members()]
+            assert "old#1" not in [each.member for each in await store.list_members()]

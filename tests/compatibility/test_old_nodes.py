@@ -149,11 +149,6 @@ def releases(tmp_path_factory):
     return {version: unpack_release(version, tmp_path_factory.mktemp(version)) for version in ("0.1.1", "0.2.0")}
 
 
-@pytest.fixture
-def quick_polls(monkeypatch):
-    monkeypatch.setattr("actorkit.journal.engine.features._POLL_S", 0.01)
-
-
 def record_of(version):
     supports = tuple(SUPPORTED.values())
     if version == "0.4.0":
@@ -193,12 +188,15 @@ async def is_refused_at_start(released, url):
     ],
 )
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
-async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, feature, locked_out, quick_polls):
+async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, feature, locked_out, monkeypatch):
     async with opened(url) as store:
         for version in RELEASES:
             if version in locked_out:
                 await store.heartbeat(version, record_of(version), joins=True)
-        await store.use_feature(feature)
+        with monkeypatch.context() as unchecked:
+            # The mark then meets old members, as the marks of earlier releases did.
+            unchecked.setattr("actorkit.journal.engine.features.SUPPORTED", {})
+            await store.use_feature(feature)
         for shard, version in enumerate([*RELEASES, "current"]):
             if version in locked_out:
                 with pytest.raises(JournalError, match="upgrade this node"):
@@ -209,7 +207,7 @@ async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, featur
 
 
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
-async def test_a_feature_of_a_later_release_locks_this_one_out_without_new_triggers(url, quick_polls, monkeypatch):
+async def test_a_feature_of_a_later_release_locks_this_one_out_without_new_triggers(url, monkeypatch):
     """The later feature's name begins like one that this release lists."""
     later = Member(NodeId("later", "1"), "", supports=("actorkit.supports.compact;",))
     monkeypatch.setattr("actorkit.journal.engine.features.get_args", lambda _: ("compact",))
@@ -220,32 +218,35 @@ async def test_a_feature_of_a_later_release_locks_this_one_out_without_new_trigg
             await store.heartbeat("current#1", record_of("current"), joins=True)
 
 
-async def test_a_silent_old_node_counts_as_running_until_its_cluster_removes_it(tmp_path, quick_polls):
+@pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+async def test_a_silent_old_node_counts_as_running_until_its_cluster_removes_it(url):
     """Its heartbeats may be far apart, because the length of the lease is a setting."""
-    async with opened(f"sqlite:///{tmp_path}/journal.db") as store:
-        await store.heartbeat("old#1", record_of("0.2.0"), joins=True)
+    async with opened(url) as store:
+        await store.heartbeat("old#1", record_of("0.9.0"), joins=True)
         await store.heartbeat("new#1", record_of("current"), joins=True)
-        with pytest.raises(ConfigurationError, match=r"transactions.*old#1"):
-            await store.use_feature("transactions")
+        with pytest.raises(ConfigurationError, match=r"release_0_10.*old#1"):
+            await store.use_feature("release_0_10")
         assert await store.features() == set()
         await store.heartbeat("new#1", record_of("current"), gone=[("old#1", 1)])
-        await store.use_feature("transactions")
-        assert await store.features() == {"transactions"}
+        await store.use_feature("release_0_10")
+        assert await store.features() == {"release_0_10"}
 
 
-async def test_a_locked_out_node_that_is_still_listed_does_not_hold_up_another_process(tmp_path, quick_polls):
+async def test_a_locked_out_node_that_is_still_listed_does_not_hold_up_another_process(tmp_path, monkeypatch):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store, opened(url) as other:
-        await store.heartbeat("old#1", record_of("0.2.0"), joins=True)
-        await store.use_feature("transactions")
+        await store.heartbeat("old#1", record_of("0.9.0"), joins=True)
+        with monkeypatch.context() as unchecked:
+            unchecked.setattr("actorkit.journal.engine.features.SUPPORTED", {})
+            await store.use_feature("release_0_10")
         await other.heartbeat("new#1", record_of("current"), joins=True)
-        await other.use_feature("transactions")
+        await other.use_feature("release_0_10")
         assert [each.member for each in await other.list_members()] == ["old#1", "new#1"]
 
 
 @pytest.mark.old_release
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, version, url, quick_polls):
+async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, version, url):
     async with old(releases[version], OLD_STEPS, url) as node, opened(url) as store:
         assert node.ready, node.said
         await store.use_feature("transactions")
@@ -260,7 +261,7 @@ async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, versi
 @pytest.mark.old_release
 @pytest.mark.long_cases("sqlite-*")
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up(releases, version, url, quick_polls):
+async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up(releases, version, url):
     async with old(releases[version], OLD_BANK, url) as node, opened(url) as store:
         assert node.ready, node.said
         await freeze(node.pid, url)
@@ -275,13 +276,12 @@ async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up
 @pytest.mark.long_cases("postgres-*")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_transactions_wait_for_an_old_node_and_then_keep_it_out(releases, version, url, monkeypatch):
-    monkeypatch.setattr("actorkit.persistence.extension.features._RETRY_AFTER_S", 0.5)
+async def test_a_start_waits_for_an_old_node_and_then_keeps_it_out(releases, version, url):
     async with old(releases[version], OLD_BANK, url) as node:
         assert node.ready, node.said
+        with pytest.raises(ConfigurationError, match=r"older release: old"):
+            await ActorSystem(url, name="new").start()
         async with opened(url) as store:
-            with pytest.raises(ConfigurationError, match=r"older release.*old#"):
-                await store.use_feature("transactions")
             assert await store.features() == set()
 
         await freeze(node.pid, url)
@@ -312,7 +312,7 @@ async def test_an_old_client_is_treated_like_an_old_node(releases, tmp_path):
             assert client.ready, client.said
             await until(store.list_members, "the client has joined")
             with pytest.raises(ConfigurationError, match="clients of an older release"):
-                await store.use_feature("transactions")
+                await store.use_feature("release_0_10")
         await store.use_feature("transactions")
         async with old(releases["0.2.0"], OLD_CLIENT, url) as client:
             assert not client.ready
