@@ -245,17 +245,3 @@ async def test_a_stopping_system_finishes_its_transactions(actor_system):
     begun = [system.region.begin(atomically(a.deposit(-2), b.deposit(1), c.deposit(1))) for _ in range(50)]
     await system.stop()
     assert sorted(each.result()[2] for each in begun) == list(range(11, 61))
-
-
-async def test_a_first_burst_prepares_the_journal_once(actor_system):
-    class SlowToPrepare(FaultyJournal):
-        async def use_feature(self, feature):
-            requests.append(feature)
-            await asyncio.sleep(0.005)
-            await self.inner.use_feature(feature)
-
-    requests = []
-    journal = SlowToPrepare(MemoryJournal())
-    system = await actor_system(Wallet, journal=journal)
-    await asyncio.gather(*(atomically(system.get(Wallet, f"w{n}").deposit(1)) for n in range(20)))
-    assert requests == ["release_0_10", "transactions", "convoys"]

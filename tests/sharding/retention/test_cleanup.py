@@ -20,10 +20,12 @@ from actorkit._node.admin.entities import count_entities, entity_ids, find_entit
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import archive_of
+from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.reading.listing import all_streams
 from actorkit.persistence.history import read_history
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
+from actorkit.testing.faulty_journal import FaultyJournal
 from tests.replication.kit import cli
 from tests.sharding.retention.drafts import Draft, Drafted, Lines, later, node, now
 from tests.sharding.retention.kit import MovableClock, Notebook, faults_of
@@ -261,6 +263,23 @@ async def test_outcomes_stay_in_a_journal_that_removes_nothing_else(journal):
         await later(system, clock, days=30)
         assert (await system.store.features()).isdisjoint({"deletion", "retention"})
         assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 1
+
+
+@pytest.mark.asyncio
+async def test_no_sweep_lists_the_entities_of_a_program_without_transactions():
+    clock = MovableClock()
+    reads = []
+    journal = FaultyJournal(MemoryJournal())
+    async with node(journal, clock) as system:
+        with pytest.raises(Rejected):
+            await system.get(Draft, "d").check.options(idempotency_key="k")()
+        journal.on_read = reads.append
+        await later(system, clock, days=30)
+        assert "streams" not in reads
+        with pytest.raises(Rejected):
+            await system.atomically(system.get(Draft, "d").check())
+        await later(system, clock, days=1)
+        assert "streams" in reads
 
 
 @pytest.mark.asyncio
