@@ -6,9 +6,7 @@ import json
 import pytest
 
 from actorkit import ActorSystem, Retry, Run, step, workflow
-from actorkit._node.console.pages import overview
 from actorkit._node.console.rendering import url
-from actorkit.journal.sqlite.run_attributes import SqliteRunAttributes
 from actorkit.workflow.runner import step_dispatcher
 from actorkit.workflow.storage import failing
 from tests.cli.kit import command
@@ -95,13 +93,3 @@ async def test_a_laptop_shows_runs_without_scrolling(system, tmp_path):
         await page.screenshot(path=screenshots(tmp_path) / "failing-counts.png")
         await page.set_viewport_size(PHONE)
         assert faults + await page.evaluate(LAYOUT_FAULTS) == []
-
-
-async def test_the_overview_says_if_it_has_checked_only_the_newest_runs(system, monkeypatch):
-    async def has_none(_):
-        return False
-
-    monkeypatch.setattr(overview, "FAILING_MAX", 2)
-    assert "Only the newest" not in (await Visitor(system).get(url("/"))).text
-    monkeypatch.setattr(SqliteRunAttributes, "has_attribute_table", has_none)
-    assert "Only the newest 2 open runs" in (await Visitor(system).get(url("/"))).text

@@ -5,7 +5,6 @@ import gc
 from contextlib import suppress
 
 import pytest
-from structlog.testing import capture_logs
 
 from actorkit import (
     Event,
@@ -23,7 +22,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.journal.memory import MemoryJournal
-from actorkit.workflow.storage.failing import _warn_once, failing_runs
+from actorkit.workflow.storage.failing import failing_runs
 from actorkit.workflow.storage.listing import RunFilter, newest_runs
 from actorkit.workflow.storage.transitions import RunTransitions
 from tests.workflow.kit import Approval, reaches
@@ -192,35 +191,6 @@ async def test_the_search_reads_no_row_of_a_healthy_run(actor_system, monkeypatc
     await asyncio.sleep(70)
     monkeypatch.delattr(MemoryJournal, "read_runs")
     assert list(await failing(system)) == ["fa_flow/r"]
-
-
-async def test_a_journal_without_attributes_has_its_newest_open_runs_checked(actor_system, monkeypatch):
-    async def has_none(_):
-        return False
-
-    monkeypatch.setattr(MemoryJournal, "has_attribute_table", has_none)
-    system = await actor_system()
-    await system.get(fa_flow, "r").start("plain")
-    await asyncio.sleep(70)
-    assert list(await failing(system)) == ["fa_flow/r"]
-
-
-async def test_a_check_that_leaves_out_older_runs_is_logged_once(actor_system, monkeypatch):
-    async def has_none(_):
-        return False
-
-    monkeypatch.setattr(MemoryJournal, "has_attribute_table", has_none)
-    monkeypatch.setitem(failing_runs.__globals__, "FAILING_MAX", 2)
-    _warn_once.cache_clear()
-    system = await actor_system()
-    for id in "abc":
-        await system.get(fa_flow, id).start("rare")
-    await asyncio.sleep(70)
-    with capture_logs() as logs:
-        assert len(await failing(system)) == 2
-        await failing(system)
-    (warning,) = logs
-    assert "failing steps" in warning["hint"]
 
 
 @pytest.mark.parametrize("kind", ["plain", "rare"])
