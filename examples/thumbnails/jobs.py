@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from actorkit import Rejected, Workers, last_progress, progress, step
+lazy from examples.thumbnails import pictures  # Only slot processes load Pillow.
 
 images = Workers("images")
 
@@ -10,8 +11,6 @@ images = Workers("images")
 @step(on=images, attempts=3, timeout_s=600)
 def make_thumbnails(folder: str, uploads: list[str], samples: int) -> None:
     """Write a thumbnail of each uploaded picture into `folder`, and then one of each generated sample."""
-    from examples.thumbnails import pictures  # Only slot processes load Pillow.
-
     for number in range(last_progress(0), len(uploads) + samples):
         if number < len(uploads):
             picture = pictures.read(Path(folder, f"{number}.upload"), uploads[number])
