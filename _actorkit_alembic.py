@@ -4,9 +4,10 @@ It is outside the package, so that Alembic starts without importing actorkit.
 """
 
 from collections.abc import Iterator
-from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
+
+lazy from alembic.util import DispatchPriority
 
 _TABLE: Final = "actorkit_step_outcomes"
 
@@ -18,8 +19,7 @@ class _Plugin(ModuleType):
         yield self
 
     def setup(self, plugin: Any) -> None:
-        last = import_module("alembic.util").DispatchPriority.LAST
-        plugin.add_autogenerate_comparator(keep_table, "autogenerate", priority=last)
+        plugin.add_autogenerate_comparator(keep_table, "autogenerate", priority=DispatchPriority.LAST)
 
 
 def keep_table(context: Any, upgrade: Any) -> None:

@@ -11,6 +11,8 @@ import signal
 import sys
 from types import FrameType
 
+lazy from actorkit.cli.main import main as commands
+
 _NODES = ("node", "demo", "worker")
 
 
@@ -45,9 +47,7 @@ def main() -> None:
     gc.disable()
     if sys.argv[1:] in (["--help"], ["--version"]):
         _skip_the_public_api()
-    from actorkit.cli.main import main as commands
-
-    # Import the chosen subcommand here too, and for a node the runtime.
+    # This imports the command line with the chosen subcommand. A node's runtime is imported here too.
     commands.commands.get(sys.argv[1] if len(sys.argv) > 1 else "")
     if _is_node():
         importlib.import_module("actorkit._node.assembly")

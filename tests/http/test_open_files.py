@@ -11,11 +11,13 @@ from structlog.testing import capture_logs
 
 import actorkit
 from actorkit import ActorSystem
+from actorkit._util import open_files
 from actorkit._util.open_files import files_max, raise_files_max
 from actorkit.http import Listener
 from actorkit.http.file_budget import FileBudget
 from tests.http.servers import client_of, problem, stream, with_aiohttp
 from tests.http.shop import Cart, Put, shop_api
+from tests.support.lazy_imports import uninstall
 from tests.support.waiting import until
 
 UNLIMITED = resource.RLIM_INFINITY
@@ -65,7 +67,7 @@ def test_a_program_and_an_embedded_api_raise_the_limit(limits):
 
 
 def test_a_platform_without_limits_admits_everything(monkeypatch):
-    monkeypatch.setitem(sys.modules, "resource", None)
+    uninstall(monkeypatch, "resource", used_by=open_files)
     assert FileBudget().admits_connection(10**6)
     assert files_max() == sys.maxsize
 

@@ -25,6 +25,7 @@ from actorkit.readmodel.replication.documents import REMOVED
 from actorkit.readmodel.replication.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
+from tests.support.lazy_imports import uninstall
 
 
 class Record(msgspec.Struct, frozen=True, weakref=True):
@@ -138,7 +139,7 @@ def test_values_are_freed_when_replaced_or_deleted_and_with_their_map(cls):
 @pytest.mark.parametrize("reason", ["no ctypes", "forbidden ctypes", "no GIL", "a later Python"])
 def test_objects_stay_tracked_with(reason, monkeypatch):
     if reason == "no ctypes":
-        monkeypatch.setitem(sys.modules, "ctypes", None)
+        uninstall(monkeypatch, "ctypes", used_by=untracked)
     elif reason == "forbidden ctypes":
         monkeypatch.setattr("ctypes.PYFUNCTYPE", Mock(side_effect=RuntimeError("an audit hook forbids this")))
     elif reason == "no GIL":

@@ -1,17 +1,18 @@
 """What ``actorkit node --api`` takes, and what it says of the rest."""
 
 import asyncio
-import sys
 
 import click
 import pytest
 from aiohttp import web
 
+from actorkit.cli import api_server
 from actorkit.cli.api_server import ApiServer, maker_of
 from actorkit.errors import ConfigurationError
 from actorkit.http import current_system
 from actorkit.http.hosting.host import HostOptions
 from tests.http.hosting.applications import Item, api_of, served
+from tests.support.lazy_imports import uninstall
 
 
 async def bare_asgi(scope, receive, send):
@@ -114,7 +115,7 @@ async def test_options_that_would_have_no_effect_are_named(system):
 
 
 async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):
-    monkeypatch.setitem(sys.modules, "uvicorn", None)
+    uninstall(monkeypatch, "uvicorn", used_by=api_server)
     ApiServer(aiohttp_of(system), system)
     with pytest.raises(click.ClickException, match=r"pip install uvicorn websockets.*\[asgi\]"):
         ApiServer(bare_asgi, system)
