@@ -14,6 +14,8 @@ import tomllib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+lazy from rattler import Channel, Subdir, VirtualPackage, install, solve
+
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "compare"
 PEKKO = Path(__file__).with_name("programs") / "pekko"
@@ -116,8 +118,6 @@ def pekko_class_path() -> list[str]:
 
 
 async def _install_from_conda_forge(spec: str, directory: str) -> None:
-    from rattler import Channel, Subdir, VirtualPackage, install, solve
-
     platforms = [Subdir.current(), "noarch"]
     packages = await solve(
         [Channel("conda-forge")], [spec], platforms=platforms, virtual_packages=VirtualPackage.detect()

@@ -19,11 +19,15 @@ from typing import Any
 
 import click
 import psutil
+lazy from opentelemetry.sdk.trace import TracerProvider
+lazy from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
+lazy from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
 
 import actorkit
 from actorkit import ActorSystem
 from bench.measure import result, scratch
 from bench.pools import Counter
+lazy from actorkit import otel
 
 CALLERS = 1_000
 COMMANDS = 10_000
@@ -67,12 +71,6 @@ def _compared(question: str, rounds: int, ours: Callable[[], Sample], baseline: 
 
 
 def _calls() -> Callable[[str], Callable[[Any], Awaitable[object]]]:
-    from opentelemetry.sdk.trace import TracerProvider
-    from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
-    from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
-
-    from actorkit import otel
-
     class Discarding(SpanExporter):
         def export(self, spans: object) -> SpanExportResult:
             return SpanExportResult.SUCCESS

@@ -16,6 +16,7 @@ from actorkit import ActorSystem, SystemSettings, system_from_config
 from actorkit.cli.main import main
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import ConfigurationError
+from actorkit.http import Api
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
 from examples.capacity_service.process.node import Node
@@ -120,8 +121,6 @@ ACCEPTED = [
 
 
 def api(system):
-    from actorkit.http import Api
-
     return Api(system, entities={}, authorize=lambda call: None)
 
 

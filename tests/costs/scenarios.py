@@ -25,6 +25,7 @@ from actorkit.journal.postgres.packing import PackedRecords
 from actorkit.journal.records import Append, NewEvent
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
+lazy from tests.costs.catalogue import Catalogue
 
 
 class Added(Event):
@@ -118,8 +119,6 @@ async def keyed_records(system: ActorSystem, number: int) -> None:
 
 
 async def state_query(system: ActorSystem, number: int) -> None:
-    from tests.costs.catalogue import Catalogue
-
     catalogue = system.get(Catalogue, "one")
     if number == 0:
         await catalogue.fill()

@@ -14,6 +14,7 @@ from actorkit import ActorSystem, HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.errors import JournalFailed, JournalUnavailable, RecoveryFailed
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, AppendResult, Fenced
+from actorkit.persistence.declaration import EntityType
 from tests.persistence.actors import Account
 from tests.persistence.kit import (
     Nodes,
@@ -34,8 +35,6 @@ pytestmark = pytest.mark.thorough
 
 
 async def stored_notes(journal: ScriptedJournal, id: str) -> list[str]:
-    from actorkit.persistence.declaration import EntityType
-
     entity_type = Account.entity_type
     assert isinstance(entity_type, EntityType)
     records = await journal.inner.read_stream(f"account/{id}", after=0, limit=10_000)

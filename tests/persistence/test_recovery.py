@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, published, query
+from actorkit._base.ids import shard_of
 from actorkit.errors import RecoveryFailed, VersionNotReached
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, NewEvent, StoredSnapshot, StreamStart
@@ -263,8 +264,6 @@ async def test_a_slow_recovery_of_nothing_leaves_no_snapshot_though_an_event_com
 
 async def put_directly(journal: Any, stream: str, name: str, version: int, payload: bytes, expected: int) -> None:
     """An event as some other program might have written it."""
-    from actorkit._base.ids import shard_of
-
     shard = shard_of(stream, journal.inner.shards)
     [epoch] = await take_over(journal.inner, shard)
     append = Append(shard, epoch, stream, expected, (NewEvent(name, version, payload),), 1, b"")

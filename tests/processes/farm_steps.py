@@ -7,12 +7,9 @@ import os
 import resource
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from actorkit import Run, Workers, dependency, inject, last_progress, progress, publish, step, step_key, workflow
-
-if TYPE_CHECKING:
-    from tests.processes.farm_model import Model
+lazy from tests.processes.farm_model import Model
 
 pool = Workers("farm")
 
@@ -23,14 +20,12 @@ def record(name: str) -> None:
 
 
 @dependency
-def farm_model() -> Model:
-    from tests.processes.farm_model import Model
-
+def farm_model() -> "Model":
     return Model()
 
 
 @step(on=pool)
-def farm_frame(name: str, model: Model = inject(farm_model)) -> bool:
+def farm_frame(name: str, model: "Model" = inject(farm_model)) -> bool:
     """Return True if it is time to stop."""
     record(name)
     return Path(model.render("enough")).exists()

@@ -9,7 +9,9 @@ from actorkit import ActorSystem, Client, Run, Worker, Workers, dependency, inje
 from actorkit._base.write_tokens import Scope
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
+from actorkit.otel import uninstrument
 from tests.http.servers import client_of, with_aiohttp
+from tests.otel.recording import Spans
 from tests.sharded.actors import Busy, Probe, Shelf, details, hooks, life
 
 
@@ -129,9 +131,6 @@ async def test_steps_call_an_actor_on_a_node_and_on_a_worker(node, url):
 
 @pytest.mark.thorough
 async def test_a_trace_goes_through_an_actor_on_another_node(node, url):
-    from actorkit.otel import uninstrument
-    from tests.otel.recording import Spans
-
     async def save(actor):
         with spans.span("inside"):
             await actor.system.get(Shelf, "s").save([1])

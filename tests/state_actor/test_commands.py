@@ -10,6 +10,7 @@ from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import msgspec
+import pydantic
 import pytest
 
 from actorkit import (
@@ -335,8 +336,6 @@ async def test_a_message_has_the_value_from_when_it_was_sent(actor_system):
 
 @pytest.mark.thorough
 async def test_a_pydantic_model_in_the_state_is_changed_in_place(actor_system):
-    import pydantic
-
     class Address(pydantic.BaseModel):
         city: str = ""
         lines: list[str] = []

@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 from unittest import SkipTest
 
+lazy from rattler import Channel, Subdir, VirtualPackage, install, solve
+
 __all__ = ["directory_of", "node_environment", "required"]
 
 _VERSIONS = {"postgresql": "18.*", "nodejs": "26.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
@@ -61,9 +63,6 @@ def _install_python_generator() -> None:
 
 
 async def _install(program: str, directory: Path, version: str = "") -> None:
-    # Every test run imports this module, and `make test` does not install rattler.
-    from rattler import Channel, Subdir, VirtualPackage, install, solve
-
     packages = await solve(
         [Channel("conda-forge")],
         [f"{program} {version or _VERSIONS[program]}"],

@@ -28,6 +28,7 @@ from actorkit import (
     step_cancelled,
     step_key,
 )
+lazy from actorkit.persistence.erasure import Vault
 
 pool = Workers("slot-tests")
 Workers("slot-tests-empty")
@@ -52,8 +53,6 @@ def slow_model():
 
 @dependency
 async def vault():
-    from actorkit.persistence.erasure import Vault
-
     async with Vault("sqlite:///keys.db") as opened:
         yield opened
 

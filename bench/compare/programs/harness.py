@@ -25,6 +25,8 @@ from dataclasses import dataclass, field
 from importlib.metadata import version
 from typing import Any
 
+lazy import uvloop
+
 from bench.compare.schedule import DONE, ENTITIES, FAILED, REJECTED
 
 STOCK = 10**12
@@ -148,8 +150,6 @@ async def listen(program: Program, port: int) -> None:
 
 def run_tuned(main: Coroutine[Any, Any, None]) -> None:
     """Gives a peer the event loop and the garbage collector settings that ``actorkit.run`` gives actorkit."""
-    import uvloop
-
     gc.set_threshold(*GC_THRESHOLDS)
     uvloop.run(main)
 

@@ -5,6 +5,8 @@ from contextlib import asynccontextmanager
 
 import aiohttp
 from aiohttp import web
+lazy from fastapi import Body, FastAPI, WebSocket
+lazy from fastapi.responses import StreamingResponse
 
 from actorkit import Rejected, State, StateActor, command, errors, published
 from actorkit.cli.api_server import ApiServer
@@ -136,9 +138,6 @@ def with_aiohttp(shop, system, **options):
 
 
 def with_fastapi(shop, system, **options):
-    from fastapi import Body, FastAPI, WebSocket
-    from fastapi.responses import StreamingResponse
-
     app = FastAPI(lifespan=shop.lifespan, **options)
 
     @app.post("/stock/add/{id}/{units}")

@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 
 from aiohttp import web
+lazy from fastapi import FastAPI, Request
 
 from actorkit import ActorSystem
 from actorkit.http import current_system
@@ -100,8 +101,6 @@ async def track_errors(request, handler):
 
 
 def create_fastapi(*, settings=None):
-    from fastapi import FastAPI, Request
-
     assert settings is None
     app = FastAPI(lifespan=lifespan)
     app.middleware("http")(track_errors)

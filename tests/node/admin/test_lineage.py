@@ -6,6 +6,7 @@ import sqlite3
 from contextlib import closing
 from datetime import timedelta
 
+import asyncpg
 import msgspec
 import pytest
 from click.testing import CliRunner
@@ -28,6 +29,8 @@ from actorkit import (
 from actorkit._node.admin.lineage import DEPTH_MAX, read_lineage
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError
+from actorkit.journal.postgres.links import LINKS, READ_LINKED
+from actorkit.journal.sqlite import links as sqlite_links
 from actorkit.journal.urls import journal_from_url
 from tests.support.waiting import until
 
@@ -308,19 +311,13 @@ def test_a_copy_has_the_index_and_deleted_records_leave_it(traced, tmp_path):
 
 
 def test_sqlite_reads_by_the_index(traced):
-    from actorkit.journal.sqlite.links import READ_LINKED
-
     with closing(sqlite3.connect(traced)) as db:
-        plan = [row[-1] for row in db.execute(f"EXPLAIN QUERY PLAN {READ_LINKED}", (b"", 0, 1))]
+        plan = [row[-1] for row in db.execute(f"EXPLAIN QUERY PLAN {sqlite_links.READ_LINKED}", (b"", 0, 1))]
     assert [line.split()[0] for line in plan] == ["SEARCH"] * 3
 
 
 @pytest.mark.slow
 async def test_journal_upgrade_builds_the_index_of_a_large_postgresql_journal(postgres):
-    import asyncpg
-
-    from actorkit.journal.postgres.links import LINKS, READ_LINKED
-
     schema = postgres.new_schema()
     url = f"{postgres.url}&schema={schema}"
     db = await asyncpg.connect(postgres.url, server_settings={"search_path": schema})

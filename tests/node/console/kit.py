@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+lazy from playwright.async_api import async_playwright, expect
 
 import actorkit
 from tests.node.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_order, con_queue, con_refused
@@ -93,8 +94,6 @@ async def fill(system, fix):
 @asynccontextmanager
 async def chromium(**options):
     """The Chromium on the PATH. Playwright downloads no browser of its own."""
-    from playwright.async_api import async_playwright, expect
-
     if (program := shutil.which("chromium")) is None:
         pytest.skip("chromium is not on the PATH")
     expect.set_options(timeout=PATIENCE_S * 1000)
