@@ -9,7 +9,9 @@ import time
 from pathlib import Path
 
 from actorkit import Run, Workers, dependency, inject, last_progress, progress, publish, step, step_key, workflow
-lazy from tests.processes.farm_model import Model
+lazy from tests.processes.farm_model import Model as LibraryModel
+
+type Model = LibraryModel
 
 pool = Workers("farm")
 
@@ -20,12 +22,12 @@ def record(name: str) -> None:
 
 
 @dependency
-def farm_model() -> "Model":
-    return Model()
+def farm_model() -> Model:
+    return LibraryModel()
 
 
 @step(on=pool)
-def farm_frame(name: str, model: "Model" = inject(farm_model)) -> bool:
+def farm_frame(name: str, model: Model = inject(farm_model)) -> bool:
     """Return True if it is time to stop."""
     record(name)
     return Path(model.render("enough")).exists()
