@@ -10,6 +10,8 @@ ones. Give every new branch such a test. In a compiled module:
 - Define nothing public, no ``msgspec.Struct``, and no subclass of an abstract or built-in class.
 - Do not recurse over a user's value. There is no recursion limit, so the process would crash.
 - Set ``__cause__`` instead of writing ``raise ... from``, which mypyc ignores.
+- Write no ``lazy import``, which mypyc makes eager. If only annotations use a slow module, import it under
+  ``TYPE_CHECKING``.
 - Do not call ``vars()`` on a class, assign ``A | B`` of classes to a variable, or index ``bytes`` with a ``slice``
   object. All three compile, and then fail.
 - After ``if x.field is None``, mypyc assumes that no call changes the field, and raises ``TypeError`` if one has. Read

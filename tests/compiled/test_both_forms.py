@@ -138,6 +138,12 @@ def test_a_compiled_module_has_no_raise_from_which_mypyc_would_ignore(name):
     assert [node.lineno for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Raise) and node.cause] == []
 
 
+@pytest.mark.parametrize("name", COMPILED)
+def test_a_compiled_module_has_no_lazy_import_which_mypyc_would_make_eager(name):
+    source = Path(importlib.import_module(name).__file__).with_name(f"{name.rpartition('.')[2]}.py").read_text()
+    assert [node.lineno for node in ast.parse(source).body if getattr(node, "is_lazy", False)] == []
+
+
 async def test_a_traceback_shows_the_handlers_line(tank):
     with pytest.raises(HandlerFailed) as caught:
         await tank.share(0)
