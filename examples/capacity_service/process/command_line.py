@@ -16,6 +16,7 @@ from typing import Any
 
 import click
 from click.core import ParameterSource
+lazy from sqlalchemy.exc import SQLAlchemyError
 
 from actorkit import logs
 from actorkit import run as run_loop
@@ -40,6 +41,7 @@ from examples.capacity_service.process.node import CannotStart, Node, run_until_
 from examples.capacity_service.process.program import IN_A_CLONE, Program
 from examples.capacity_service.process.settings import Address, NodeSettings
 from examples.capacity_service.replay.command import replay
+lazy from examples.capacity_service.analytics import run as run_analytics
 
 _JOURNAL_HELP = (
     "The journal's URL: sqlite:///RELATIVE, sqlite:////ABSOLUTE or postgresql://HOST/DATABASE. Nodes with the same "
@@ -250,11 +252,9 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
 
     Runs until SIGTERM or SIGINT. It is safe to run while nodes are running.
     """
-    # What only this needs: see docs/tutorials/analytics.md.
+    # The first use of the name imports the packages that only this command needs: see docs/tutorials/analytics.md.
     try:
-        from sqlalchemy.exc import SQLAlchemyError
-
-        from examples.capacity_service.analytics import run
+        export = run_analytics
     except ModuleNotFoundError as error:
         raise click.ClickException(
             f"This command needs the package {error.name}. Install it with: pip install 'sqlalchemy[asyncio]' duckdb"
@@ -262,7 +262,7 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
     logs.configure(level="WARNING")
     check_journal(journal)
     try:
-        asyncio.run(run(journal, database, parquet, every, once, click.echo))
+        asyncio.run(export(journal, database, parquet, every, once, click.echo))
     except (ActorkitError, SQLAlchemyError, OSError) as error:
         raise click.ClickException(str(error)) from error
 

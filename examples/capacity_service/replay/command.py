@@ -20,6 +20,7 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table
+lazy import uvloop
 
 from examples.capacity_service.http.requests import ITEMS_MAX
 from examples.capacity_service.http.tokens import BearerTokens
@@ -377,8 +378,6 @@ def _run[R](main: Coroutine[Any, Any, R]) -> R:
     """Run ``main``, on uvloop if that is installed."""
     loop_factory = None
     with suppress(ImportError):
-        import uvloop
-
         loop_factory = uvloop.new_event_loop
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(main)
