@@ -109,6 +109,62 @@ async def main():
 asyncio.run(main())
 """
 
+WITHOUT_EXTRAS = """
+import importlib, importlib.machinery, json, pkgutil, sys
+
+EXTRAS = "aiokafka asgiref asyncpg cryptography django obstore opentelemetry pydantic pydantic_ai pydantic_core scramp"
+EXTRAS += " sqlalchemy starlette uvicorn"
+
+class Finder(importlib.machinery.PathFinder):
+    @classmethod
+    def find_spec(cls, name, path=None, target=None):
+        if name in EXTRAS.split():
+            return None
+        return super().find_spec(name, path, target)
+
+sys.meta_path[sys.meta_path.index(importlib.machinery.PathFinder)] = Finder
+import actorkit
+"""
+
+READ_ALL_ATTRIBUTES = """
+found = []
+for each in pkgutil.walk_packages(actorkit.__path__, "actorkit."):
+    if each.name.endswith("__main__"):
+        continue
+    try:
+        module = importlib.import_module(each.name)
+    except ImportError:
+        continue
+    for name in dir(module):
+        try:
+            getattr(module, name)
+        except ImportError:
+            found.append(f"{each.name}.{name}")
+print(json.dumps(found))
+"""
+
+USE_THE_API = """
+from actorkit import *
+from actorkit.errors import ConfigurationError
+import actorkit.http, actorkit.sql, actorkit.testing, actorkit._node.console.app
+from actorkit.cli.main import main
+list(main.commands.values())
+try:
+    Vault("postgresql:///keys")
+except ConfigurationError as error:
+    print(json.dumps([str(error).partition(". ")[0]]))
+"""
+
+FREEZE_THE_TIME = """
+import json, sys
+import actorkit, actorkit.http, actorkit.sql, actorkit.testing
+from freezegun import freeze_time
+for _ in range(2):  # The second time, freezegun also reads the modules that the first time has loaded.
+    with freeze_time("2019-01-01"):
+        pass
+print(json.dumps(sorted(sys.modules)))
+"""
+
 
 def modules_printed_by(program, directory, *arguments):
     output = subprocess.check_output([sys.executable, "-c", program, *arguments], cwd=directory, text=True)
@@ -161,6 +217,23 @@ def test_a_plain_node_on_postgresql_imports_only_what_it_needs(tmp_path, postgre
     # structlog imports rich.
     assert loaded & SLOW <= {"aiohttp", "asyncpg", "pycrdt", "rich", "structlog"}
     assert loaded & {"click", "cryptography", "obstore", "opentelemetry", "pydantic", "sqlite3"} == set()
+
+
+@pytest.mark.slow
+def test_the_api_the_console_and_the_commands_load_without_the_extras(tmp_path):
+    assert modules_printed_by(WITHOUT_EXTRAS + USE_THE_API, tmp_path) == {"A Vault needs the package cryptography"}
+
+
+@pytest.mark.slow
+def test_reading_all_attributes_of_a_module_imports_no_extra(tmp_path):
+    """A module that imports an extra lazily needs ``__dir__ = dir_without_lazy_imports(globals())``."""
+    assert modules_printed_by(WITHOUT_EXTRAS + READ_ALL_ATTRIBUTES, tmp_path) == set()
+
+
+@pytest.mark.slow
+def test_freezegun_imports_no_extra_while_datetime_is_replaced(tmp_path):
+    loaded = modules_printed_by(FREEZE_THE_TIME, tmp_path)
+    assert loaded & {"asyncpg", "cryptography", "django", "pydantic", "sqlalchemy"} == set()
 
 
 @pytest.mark.parametrize("group", [SystemSettings(), SqliteSettings(), PostgresSettings(), RemotingSettings()])
