@@ -19,9 +19,9 @@ pytestmark = pytest.mark.slow
 async def test_a_run_replays_in_a_process_that_has_never_seen_the_server(runs, tmp_path, monkeypatch):
     """Tool lists and instructions are cached in the toolset, which must not change the steps of a run."""
     # These imports take seconds, so the fast tier does not pay for them.
-    import uvicorn
-    from fastmcp.server import FastMCP
-    from pydantic_ai.mcp import MCPToolset
+    import uvicorn  # noqa: PLC0415
+    from fastmcp.server import FastMCP  # noqa: PLC0415
+    from pydantic_ai.mcp import MCPToolset  # noqa: PLC0415
 
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
     tools = FastMCP("tools", instructions="Add carefully.")

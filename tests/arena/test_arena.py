@@ -75,7 +75,7 @@ async def test_players_on_two_nodes_see_each_other_and_bad_requests_are_refused(
 @pytest.mark.heavy
 @pytest.mark.timeout(300)
 async def test_the_socket_on_the_remaining_node_stays_open_through_a_rolling_restart(tmp_path):
-    from playwright.async_api import expect
+    from playwright.async_api import expect  # noqa: PLC0415
 
     faults = []
 

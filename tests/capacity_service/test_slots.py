@@ -266,9 +266,9 @@ async def test_a_pool_works_at_all_its_limits(service):
 @pytest.mark.slow
 async def test_the_analytics_have_the_sums_of_each_version_and_each_slot(service, tmp_path):
     # `make test` runs without DuckDB.
-    import duckdb
+    import duckdb  # noqa: PLC0415
 
-    from examples.capacity_service.analytics import TABLES, export
+    from examples.capacity_service.analytics import TABLES, export  # noqa: PLC0415
 
     await hotel(service, rooms=5)
     await stay(service, "ann", "mon", "tue", quantity=3)

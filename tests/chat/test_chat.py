@@ -72,7 +72,7 @@ async def bad_requests_are_refused(origin):
 
 @pytest.mark.heavy
 async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(tmp_path):
-    from playwright.async_api import expect
+    from playwright.async_api import expect  # noqa: PLC0415
 
     # Each node has its own port, so that a page that reconnects stays on its node.
     ports = [free_port(), free_port()]

@@ -109,7 +109,7 @@ FOLLOW = """(cart) => {
 
 @pytest.mark.slow
 async def test_a_browser_writes_and_follows_from_another_origin(system):
-    from tests.node.console.kit import chromium
+    from tests.node.console.kit import chromium  # noqa: PLC0415
 
     recipe = re.search(r"```js\n(async function follow.*?)```", MANUAL.read_text(), re.DOTALL)[1]
 

@@ -1,7 +1,6 @@
-"""Keeps lazy imports lazy. docs/contributing/tests.md has the rules."""
+"""Rules for imports that ruff cannot express. docs/contributing/tests.md explains them."""
 
 import ast
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -9,6 +8,8 @@ import pytest
 pytestmark = pytest.mark.thorough
 
 PROJECT = Path(__file__).parents[2]
+OLDER_STYLE = ("tests/catalogue/programs/", "tests/compatibility/")
+"""These hold users' programs in every style, and the programs of earlier releases."""
 
 
 def lazy_names(module: ast.Module) -> set[str]:
@@ -37,8 +38,15 @@ def test_no_attribute_of_a_class_is_annotated_with_a_lazy_import() -> None:
     assert found == []
 
 
-def test_no_compiled_module_has_a_lazy_import() -> None:
-    """mypyc would import eagerly, so the two forms would load different modules."""
-    settings = tomllib.loads((PROJECT / "pyproject.toml").read_text())
-    compiled = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["modules"]
-    assert [name for name in compiled if lazy_names(ast.parse((PROJECT / name).read_text()))] == []
+def test_no_module_imports_annotations_from_the_future() -> None:
+    """Python defers annotations by itself, and the import would turn them into strings."""
+    found = []
+    for folder in ("actorkit", "bench", "docs", "examples", "tests"):
+        for file in sorted((PROJECT / folder).rglob("*.py")):
+            path = file.relative_to(PROJECT).as_posix()
+            text = file.read_text()
+            if "__future__" not in text or path.startswith(OLDER_STYLE):
+                continue
+            if any(isinstance(each, ast.ImportFrom) and each.module == "__future__" for each in ast.parse(text).body):
+                found.append(path)
+    assert found == []

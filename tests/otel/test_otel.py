@@ -160,8 +160,8 @@ async def test_a_late_transaction_of_a_run_starts_one_linked_trace(spans, node):
 
 @pytest.mark.thorough
 async def test_a_fastapi_request_is_one_trace_across_nodes_messages_steps_and_projections(spans, tmp_path):
-    from fastapi import FastAPI
-    from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
+    from fastapi import FastAPI  # noqa: PLC0415
+    from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor  # noqa: PLC0415
 
     url, app = f"sqlite:///{tmp_path}/j.db", FastAPI()
 

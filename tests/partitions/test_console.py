@@ -146,7 +146,7 @@ async def test_one_database_shows_no_partitions():
 @pytest.mark.slow
 @pytest.mark.heavy
 async def test_the_banner_appears_in_an_open_page(bank, tmp_path):
-    from playwright.async_api import expect
+    from playwright.async_api import expect  # noqa: PLC0415
 
     async with chromium() as browser:
         page, faults = await open_page(browser, extra_http_headers=bearer(bank.system))

@@ -56,7 +56,7 @@ def makes_an_id(self, event):
 
 
 def imports_first(self, event):
-    import uuid
+    import uuid  # noqa: PLC0415 - the case under test
 
     self.last = uuid.uuid4().hex
 

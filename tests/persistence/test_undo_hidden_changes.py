@@ -108,7 +108,7 @@ class Stocker(PersistentActor[Shelf, Noted], name="tests.hidden-stocker"):
         fill(self.state.numbers)
 
     def import_helper(self):
-        from tests.persistence.tidying import tidy
+        from tests.persistence.tidying import tidy  # noqa: PLC0415 - the case under test
 
         tidy(self.state)
 

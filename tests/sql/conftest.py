@@ -12,7 +12,7 @@ def is_async(request):
 @pytest.fixture
 def role(postgres):
     """A role that owns the schema of the same name."""
-    import psycopg
+    import psycopg  # noqa: PLC0415
 
     name = postgres.new_schema()
     with psycopg.connect(postgres.url) as admin:

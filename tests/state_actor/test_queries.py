@@ -327,7 +327,7 @@ class Meddler(Filled[Cart], name="state.meddler"):
 
     @query
     def by_import(self) -> None:
-        from random import Random
+        from random import Random  # noqa: PLC0415 - the case under test
 
         Random(1).shuffle(self.state.numbers)
 

@@ -147,7 +147,7 @@ async def url_of(service):
 @pytest.mark.slow
 @pytest.mark.heavy
 async def test_a_visitor_watches_cancels_and_uploads(tmp_path):
-    from playwright.async_api import expect
+    from playwright.async_api import expect  # noqa: PLC0415
 
     async with running(f"{SERVICE} --slots 1", tmp_path) as service, chromium() as browser:
         page, errors = await browser.new_page(), []

@@ -471,7 +471,7 @@ def test_a_field_of_structs_in_a_dataclass_is_refused() -> None:
 
 
 def test_a_pydantic_1_model_is_refused_with_the_way_out() -> None:
-    from pydantic import v1
+    from pydantic import v1  # noqa: PLC0415
 
     class Order(v1.BaseModel):
         buyer: str
