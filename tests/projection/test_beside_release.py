@@ -191,7 +191,8 @@ async def test_the_view_comes_back_for_an_old_node_and_switches_when_that_has_go
     items = table(version=2)
     system = ActorSystem(journal, name="new", shards=2, entities=[Box], settings=PATIENT)
     async with system:
-        await run(system, url, table(indexes=["n"], status=(Literal["open", "paid"], "paid")))
+        async with old_process(PREVIOUS_RELEASE, tmp_path / "first", journal, url) as old_caught_up:
+            await old_caught_up()
         async with Projections(system, url, [items]) as tables:
             for number in range(8):
                 await system.get(Box, f"box-{number}").put(1)
