@@ -112,40 +112,25 @@ async def test_a_deploy_and_its_rollback_fail_no_request(tmp_path, url, version)
 
 
 @pytest.mark.parametrize("version", [PREVIOUS_RELEASE])
-async def test_the_previous_release_fails_the_calls_of_a_pool_with_slots_and_changes_nothing(tmp_path, version):
+async def test_a_pool_with_slots_is_not_oversold_through_a_rollback_and_an_upgrade(tmp_path, version):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, NAMES, journal=f"sqlite:///{tmp_path}/journal.db") as nodes:
-        new, old = nodes.all
-        hotel = dict(zip(place(nodes.shards, NAMES), pools_of_all_shards(nodes.shards, "h"), strict=True))[old.name]
-        plain = dict(zip(place(nodes.shards, NAMES), pools_of_all_shards(nodes.shards, "p"), strict=True))[old.name]
         send = Balancer(nodes).send
-        old.release = released
-        await nodes.start(old)
-        await nodes.formed([old])
-        await post(nodes, old, "pools", {"pool_id": plain, "capacity": 5})
-        assert await old.terminate() == 0
-        await nodes.start(new)
-        await nodes.formed([new])
-        await post(nodes, new, "pools", {"pool_id": hotel, "slots": {"mon": 200, "tue": 200}})
-        await post(nodes, new, "reserve-each", {"reservations": [{"pool_id": hotel, "slots": ["mon"]}] * 200})
-        before = await send(f"/rpc/pools/{hotel}")
+        await nodes.start_all()
+        await post(nodes, nodes[0], "pools", {"pool_id": "hotel", "slots": {"mon": 202, "tue": 200}})
+        await post(nodes, nodes[0], "reserve-each", {"reservations": [{"pool_id": "hotel", "slots": ["mon"]}] * 200})
+        stay = {"pool_id": "hotel", "slots": ["mon", "tue"]}
 
-        await nodes.start(old)
-        await nodes.formed(nodes.all)
-
-        async def status(node, call, body):
-            async with nodes.session.post(f"{node.url}/rpc/{call}", json=body) as response:
-                return response.status
-
-        async def has_moved():
-            return await status(old, "reserve", {"pool_id": hotel}) >= 500
-
-        await until(has_moved, "the old node owns the hotel")
-        assert await status(old, "pools", {"pool_id": hotel, "capacity": 999}) >= 500
-        assert await status(new, "reserve", {"pool_id": hotel, "slots": ["tue"]}) >= 500
-        assert await status(new, "pools", {"pool_id": plain, "slots": {"mon": 1}}) != 200
         for node in nodes.all:
-            await post(nodes, node, "reserve", {"pool_id": plain})
+            before = await send("/rpc/pools/hotel")
+            await restart(nodes, node, released)
+            assert await send("/rpc/pools/hotel") == before
+            await post(nodes, node, "reserve", stay)
 
-        await restart(nodes, old)
-        assert await send(f"/rpc/pools/{hotel}") == before
+        before = await send("/rpc/pools/hotel")
+        for node in nodes.all:
+            await restart(nodes, node)
+            for asked in nodes.all:
+                async with nodes.session.post(f"{asked.url}/rpc/reserve", json=stay) as response:
+                    assert response.status == 409
+            assert await send("/rpc/pools/hotel") == before
