@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from actorkit._base.ids import shard_of
-from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.records import ShardStatus
 from actorkit.journal.urls import journal_from_url
 from bench.http.servers import CONNECTIONS, free_port, load, post, process
 from bench.measure import result, scratch

@@ -21,7 +21,8 @@ import actorkit
 from actorkit import ActorSystem, logs
 from actorkit._base.ids import shard_of
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.protocols import Append, Appended, NewEvent
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import Appended
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, encode_metadata

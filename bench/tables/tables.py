@@ -20,7 +20,8 @@ import sqlalchemy as sa
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit._base.ids import shard_of
-from actorkit.journal.protocols import Acquired, Append, Appended, NewEvent
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import Acquired, Appended
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, encode_metadata

@@ -13,7 +13,8 @@ import msgspec
 
 from actorkit._base.ids import NodeId, shard_of
 from actorkit.clock import SystemClock, SystemRandomness
-from actorkit.journal.protocols import ShardStatus, Store, StreamStart
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import ShardStatus, StreamStart
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.first_replays import FirstReplays

@@ -11,7 +11,8 @@ from typing import Any
 import actorkit
 from actorkit import ActorSystem, Run, workflow
 from actorkit._base.ids import shard_of
-from actorkit.journal.protocols import Acquired, Append, Appended, NewEvent, Reminder, RunNote
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import Acquired, Appended, Reminder, RunNote
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import StoredCall, encode_stored_call

@@ -10,7 +10,8 @@ from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, appli
 from actorkit._base.ids import shard_of
 from actorkit.errors import OutcomeUnknown
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Recorded, ShardStatus, StoredSnapshot
+from actorkit.journal.protocols import Recorded, StoredSnapshot
+from actorkit.journal.records import ShardStatus
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.snapshots import encode_snapshot, event_digest
 from actorkit.testing.checkers import Recorder, Violation, read_contents

@@ -6,7 +6,7 @@ from typing import TypeVar
 from actorkit import Event, PersistentActor, State, applies, command, query
 from actorkit.cluster.member import Status
 from actorkit.errors import CallError
-from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.records import ShardStatus
 from actorkit.testing.simulation import World
 from actorkit.testing.simulation.node import Node
 

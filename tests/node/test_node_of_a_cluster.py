@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from actorkit import ActorSystem, PersistentActor, Unavailable, command
-from actorkit.journal.protocols import Append, AppendResult
+from actorkit.journal.protocols import Append
+from actorkit.journal.records import AppendResult
 from tests.node.purses import Purse, two
 from tests.persistence.actors import AccountState, Put
 from tests.support.waiting import until

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
-from actorkit.journal.protocols import Append, AppendResult
+from actorkit.journal.protocols import Append
+from actorkit.journal.records import AppendResult
 from tests.persistence.kit import (
     ScriptedJournal,
     lost_for_lack_of_space,

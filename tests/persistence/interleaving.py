@@ -6,7 +6,8 @@ from typing import Any
 
 from actorkit import ActorSystem, PersistentActor, command
 from actorkit._base.ids import shard_of
-from actorkit.journal.protocols import Append, AppendResult, Refused
+from actorkit.journal.protocols import Append, Refused
+from actorkit.journal.records import AppendResult
 from tests.persistence.actors import Account, AccountState, Noted, Put, Taken
 from tests.persistence.kit import Nodes, ScriptedJournal, Step
 

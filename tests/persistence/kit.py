@@ -14,7 +14,8 @@ from actorkit.cluster.member import Member
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, AppendResult, EventPage, StoredSnapshot
+from actorkit.journal.protocols import Append, StoredSnapshot
+from actorkit.journal.records import AppendResult, EventPage
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import NO_TRACE, Call
 from actorkit.persistence.settings import PersistenceSettings

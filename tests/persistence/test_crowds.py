@@ -9,7 +9,8 @@ import pytest
 
 from actorkit import ActorSystem, PersistentActor, command, query
 from actorkit.errors import ConfigurationError, Overloaded
-from actorkit.journal.protocols import Append, AppendResult
+from actorkit.journal.protocols import Append
+from actorkit.journal.records import AppendResult
 from tests.persistence.actors import Account, AccountState, Put
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until

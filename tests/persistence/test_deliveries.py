@@ -10,7 +10,7 @@ from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, appli
 from actorkit._base.ids import PersistenceId
 from actorkit.errors import CallError, Overloaded
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Due
+from actorkit.journal.records import Due
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY

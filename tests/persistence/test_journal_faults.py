@@ -13,7 +13,8 @@ import pytest
 from actorkit import ActorSystem, HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.errors import JournalFailed, JournalUnavailable, RecoveryFailed
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, Appended, AppendResult, Fenced
+from actorkit.journal.protocols import Append, Fenced
+from actorkit.journal.records import Appended, AppendResult
 from actorkit.persistence.declaration import EntityType
 from tests.persistence.actors import Account
 from tests.persistence.kit import (

@@ -16,7 +16,8 @@ from actorkit._base.ids import PersistenceId
 from actorkit._base.serialization.encoding import Encoding
 from actorkit._base.serialization.signatures import Signature
 from actorkit.errors import HandlerFailed
-from actorkit.journal.protocols import Append, NewEvent, RunNote
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import RunNote
 from actorkit.persistence.activating.reconciliation import sort_answers
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of

@@ -12,7 +12,8 @@ from actorkit import Event, PersistentActor, Rejected, State, applies, command, 
 from actorkit._base.ids import shard_of
 from actorkit.errors import RecoveryFailed, VersionNotReached
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, Appended, NewEvent, StoredSnapshot, StreamStart
+from actorkit.journal.protocols import Append, NewEvent, StoredSnapshot
+from actorkit.journal.records import Appended, StreamStart
 from actorkit.persistence.recovering.recovery import recover
 from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
 from actorkit.persistence.recovering.snapshots import encode_snapshot, event_digest

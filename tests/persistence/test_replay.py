@@ -9,7 +9,8 @@ import pytest
 from actorkit import Event, PersistentActor, State, applies, field, upcasts
 from actorkit.errors import EventError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, Appended, EventPage, NewEvent
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import Appended, EventPage
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovering.recovery import recover
 from tests.persistence.kit import take_over

@@ -9,7 +9,8 @@ import pytest
 
 from actorkit import HandlerFailed, Overloaded, PersistentActor, Rejected, command, query
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.protocols import ANY, Append, Appended, AppendResult, Reminder, Sending
+from actorkit.journal.protocols import Append
+from actorkit.journal.records import ANY, Appended, AppendResult, Reminder, Sending
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from tests.persistence.actors import Account, AccountState, Broke, Noted
 from tests.persistence.kit import Nodes, ScriptedJournal, outcome, sent, turns

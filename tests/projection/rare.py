@@ -4,7 +4,8 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from actorkit.journal.protocols import Append, Appended, NewEvent
+from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.records import Appended
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, encode_metadata
 from actorkit.projection import Table, key, on

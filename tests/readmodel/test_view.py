@@ -8,7 +8,7 @@ import pytest
 from actorkit import ActorSystem, PersistentActor, command, published
 from actorkit.errors import DeclarationError, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.records import ShardStatus
 from actorkit.readmodel.reading.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import Account, AccountState, Broke, Put

@@ -20,7 +20,7 @@ from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Heartbeat, Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Acquired, Held, Presence
+from actorkit.journal.records import Acquired, Held, Presence
 from actorkit.persistence.kinds import COMMAND
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardGivenUp, ShardsOwned

@@ -16,7 +16,8 @@ import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command
 from actorkit.errors import CallError, OutcomeUnknown
-from actorkit.journal.protocols import Recorded, RefusedCall, Store
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.records import RefusedCall
 from actorkit.persistence.records import decode_stored_call
 from actorkit.testing.checkers import Operation, Outcome, Recorder, Violation
 from actorkit.testing.simulation.clients import Client

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from actorkit.journal.protocols import RefusedCall
+from actorkit.journal.records import RefusedCall
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import History, Violation
 from actorkit.testing.checkers.contents import Contents

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from actorkit.journal.protocols import Recorded, RefusedCall
+from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import RefusedCall
 from actorkit.persistence.records import StoredCall, encode_stored_call
 from actorkit.testing.checkers import Recorder
 from tests.simulation.errands import Line, check_errands

@@ -16,7 +16,8 @@ import msgspec
 
 from actorkit import SystemSettings
 from actorkit.errors import CallError
-from actorkit.journal.protocols import RefusedCall, Store
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import RefusedCall
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.settings import PersistenceSettings

@@ -14,7 +14,8 @@ from aiohttp import web
 
 from actorkit import ActorSystem, SystemSettings
 from actorkit.cluster.settings import ClusterSettings
-from actorkit.journal.protocols import Append, AppendResult, Store
+from actorkit.journal.protocols import Append, Store
+from actorkit.journal.records import AppendResult
 from actorkit.journal.urls import journal_from_url
 from examples.wallet.domain import Wallet
 from examples.wallet.http import application

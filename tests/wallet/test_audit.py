@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit._base.ids import shard_of
-from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.records import ShardStatus
 from examples.wallet.audit import Audit, Sums
 from examples.wallet.domain import Wallet, transfer
 

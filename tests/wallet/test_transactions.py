@@ -11,7 +11,8 @@ import pytest
 from actorkit import ActorSystem
 from actorkit._base.ids import shard_of
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, AppendResult
+from actorkit.journal.protocols import Append
+from actorkit.journal.records import AppendResult
 from examples.wallet.audit import Audit, Sums
 from examples.wallet.domain import Wallet, pay
 from tests.support.postgres import PostgresServer

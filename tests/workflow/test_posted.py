@@ -13,7 +13,7 @@ import pytest
 from pydantic import BaseModel, Field
 
 from actorkit import ActorSystem, Run, RunCancelled, SystemSettings, workflow
-from actorkit.journal.protocols import Posted
+from actorkit.journal.records import Posted
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call

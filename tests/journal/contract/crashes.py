@@ -30,22 +30,8 @@ import msgspec
 import pytest
 
 from actorkit.errors import JournalError
-from actorkit.journal.protocols import (
-    Acquired,
-    Append,
-    Appended,
-    Fenced,
-    Held,
-    Presence,
-    Promise,
-    Recorded,
-    Reminder,
-    RunNote,
-    Sending,
-    Settlement,
-    Store,
-    StoredSnapshot,
-)
+from actorkit.journal.protocols import Append, Fenced, Recorded, Store, StoredSnapshot
+from actorkit.journal.records import Acquired, Appended, Held, Presence, Promise, Reminder, RunNote, Sending, Settlement
 from tests.journal.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, some_append
 from tests.journal.contract.promises import fulfilling, pending, promises_of, promising
 

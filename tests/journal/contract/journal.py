@@ -16,22 +16,18 @@ import pytest
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
 from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.engine.checks import INT64_MAX, TAIL_MAX_BYTES
-from actorkit.journal.protocols import (
+from actorkit.journal.protocols import Append, Fenced, NewEvent, Recorded, Refused, Store, StoredSnapshot
+from actorkit.journal.records import (
+    OUTCOME_MAX_BYTES,
+    UNDECIDED,
     Acquired,
-    Append,
     Appended,
     Conflict,
     EventForm,
     EventPage,
-    Fenced,
-    NewEvent,
-    Recorded,
-    Refused,
-    Store,
+    KeyCursor,
     StoredForms,
-    StoredSnapshot,
 )
-from actorkit.journal.records import OUTCOME_MAX_BYTES, UNDECIDED, KeyCursor
 from tests.journal.contract.kit import (
     OWNER,
     SHARDS,

@@ -6,19 +6,8 @@ from typing import Final, TypeAlias
 import pytest
 import pytest_asyncio
 
-from actorkit.journal.protocols import (
-    ANY,
-    Acquired,
-    Append,
-    EventForm,
-    Held,
-    Lane,
-    NewEvent,
-    Reminder,
-    Sending,
-    Settlement,
-    Store,
-)
+from actorkit.journal.protocols import Append, NewEvent, Store
+from actorkit.journal.records import ANY, Acquired, EventForm, Held, Lane, Reminder, Sending, Settlement
 
 MakeStore: TypeAlias = Callable[[], Store]
 """A function that creates a store without opening it. All stores of one test must share the same data."""

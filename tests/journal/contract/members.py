@@ -2,7 +2,8 @@
 
 import pytest
 
-from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Store
+from actorkit.journal.protocols import Fenced, Store
+from actorkit.journal.records import Acquired, Appended, Held
 from tests.journal.contract.kit import OWNER, SHARDS, StoreSpec, some_append
 
 OTHER = "node-2#b"

@@ -4,24 +4,19 @@ import msgspec
 import pytest
 
 from actorkit.journal.archive.segments import fingerprint
-from actorkit.journal.protocols import (
+from actorkit.journal.protocols import Append, Fenced, Recorded, Refused, Store, StoredSnapshot
+from actorkit.journal.records import (
     ANY,
-    Append,
     Appended,
     Conflict,
     Due,
     DuePage,
-    Fenced,
     Gone,
     Lane,
-    Recorded,
-    Refused,
     RefusedCall,
     Reminder,
     Sending,
     Settlement,
-    Store,
-    StoredSnapshot,
 )
 from tests.journal.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, owing, some_append
 

@@ -5,20 +5,8 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from actorkit.journal.parts import Promises
-from actorkit.journal.protocols import (
-    Append,
-    Appended,
-    Conflict,
-    Fenced,
-    Gone,
-    Outdated,
-    Promise,
-    Refused,
-    Reminder,
-    Settlement,
-    Store,
-)
-from actorkit.journal.records import GUARD
+from actorkit.journal.protocols import Append, Fenced, Refused, Store
+from actorkit.journal.records import GUARD, Appended, Conflict, Gone, Outdated, Promise, Reminder, Settlement
 from tests.journal.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, outcome_of, owing, some_append
 
 _FIRST = (-1, "")

@@ -5,23 +5,25 @@ import pytest
 
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Removals
-from actorkit.journal.protocols import (
-    Append,
+from actorkit.journal.protocols import Append, NewEvent, Recorded, Store, StoredSnapshot
+from actorkit.journal.reading.listing import scan_streams
+from actorkit.journal.records import (
+    DELETED_TYPE,
     Appended,
+    Beginning,
     Conflict,
+    Gap,
     Gone,
-    NewEvent,
-    Recorded,
+    Oldest,
+    OldestQuery,
+    PendingOrigin,
     Reminder,
+    Removal,
     RunNote,
     Sending,
     Settlement,
-    Store,
-    StoredSnapshot,
     StreamOrigin,
 )
-from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import DELETED_TYPE, Beginning, Gap, Oldest, OldestQuery, PendingOrigin, Removal
 from actorkit.journal.removal import gaps_of
 from tests.journal.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit.journal.parts import RunAttributes
-from actorkit.journal.protocols import Append, Appended, Conflict, Fenced, Refused, RunNote, Store
-from actorkit.journal.records import RunKey, RunSearch, StreamOrigin
+from actorkit.journal.protocols import Append, Fenced, Refused, Store
+from actorkit.journal.records import Appended, Conflict, RunKey, RunNote, RunSearch, StreamOrigin
 from tests.journal.contract.kit import StoreSpec, some_append
 from tests.journal.contract.runs import HELD, RUNNING, A, B, entry, noting
 

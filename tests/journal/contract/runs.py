@@ -5,18 +5,8 @@ from itertools import product
 import msgspec
 import pytest
 
-from actorkit.journal.protocols import (
-    Append,
-    Appended,
-    Conflict,
-    Fenced,
-    Gone,
-    Refused,
-    RunEntry,
-    RunNote,
-    Settlement,
-    Store,
-)
+from actorkit.journal.protocols import Append, Fenced, Refused, Store
+from actorkit.journal.records import Appended, Conflict, Gone, RunEntry, RunNote, Settlement
 from tests.journal.contract.kit import SHARDS, MakeStore, StoreSpec, owing, some_append
 
 A, B = "transfer/a", "transfer/b"

@@ -10,18 +10,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from actorkit.journal.protocols import (
-    Acquired,
-    Appended,
-    AppendResult,
-    Conflict,
-    Fenced,
-    Outdated,
-    Promise,
-    Sending,
-    Settlement,
-    Store,
-)
+from actorkit.journal.protocols import Fenced, Store
+from actorkit.journal.records import Acquired, Appended, AppendResult, Conflict, Outdated, Promise, Sending, Settlement
 from tests.journal.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, owing, some_append, take_shards
 from tests.journal.contract.promises import fulfilling, pending, promises_of, promising
 

@@ -19,9 +19,9 @@ from actorkit._node.console import caching
 from actorkit._node.console.lag import LagWatch
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checks import INT64_MAX
-from actorkit.journal.protocols import Append, Appended, Lane, NewEvent, Reminder, RunNote, Sending
+from actorkit.journal.protocols import Append, NewEvent
 from actorkit.journal.reading.browsing import PagingBrowser, last_sequence
-from actorkit.journal.records import RunSearch
+from actorkit.journal.records import Appended, Lane, Reminder, RunNote, RunSearch, Sending
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.activity import SAMPLE_S, Sample
 from actorkit.operations.members import MemberView

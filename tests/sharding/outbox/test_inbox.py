@@ -25,7 +25,7 @@ from actorkit import (
     field,
     query,
 )
-from actorkit.journal.protocols import Posted, RefusedCall
+from actorkit.journal.records import Posted, RefusedCall
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.sharding.outbox import inbox

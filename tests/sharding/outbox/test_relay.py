@@ -25,7 +25,7 @@ from actorkit import (
 )
 from actorkit._base.ids import PersistenceId, shard_of
 from actorkit.errors import Overloaded
-from actorkit.journal.protocols import Due, DuePage
+from actorkit.journal.records import Due, DuePage
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import SimulatedCluster
 from actorkit.testing.simulation import NodeSettings, World

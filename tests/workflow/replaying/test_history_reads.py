@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import Run, step, workflow
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.protocols import StreamStart
+from actorkit.journal.records import StreamStart
 from actorkit.workflow.replaying.history_reads import HistoryReads
 
 pytestmark = pytest.mark.thorough
