@@ -86,7 +86,7 @@ def _promises_rest_on_unstored_events() -> list[Any]:
 
     def run(self: Participant) -> None:
         entity = self._entity
-        if entity.gate.answers and self._call.progress == "queued":
+        if entity.gate.answers and self._call.progress == "queued" and entity.services.features.is_on("transactions"):
             self._run()
         else:
             run_when_ready(self)

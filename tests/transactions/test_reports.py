@@ -245,3 +245,15 @@ async def test_a_stopping_system_finishes_its_transactions(actor_system):
     begun = [system.region.begin(atomically(a.deposit(-2), b.deposit(1), c.deposit(1))) for _ in range(50)]
     await system.stop()
     assert sorted(each.result()[2] for each in begun) == list(range(11, 61))
+
+
+async def test_the_first_transactions_of_each_generation_mark_the_journal_and_run_once(actor_system):
+    system, journal, (a, b, c) = await bank(actor_system)
+    assert "transactions" in await journal.features()
+    # A fail-over to a standby that lacks the mark.
+    journal.inner._features.discard("transactions")
+    journal.inner._generation += 1
+    replies = await asyncio.gather(atomically(a.withdraw(1), b.deposit(1)), atomically(c.withdraw(1)))
+    assert replies == [(9, 11), (9,)]
+    assert "transactions" in await journal.features()
+    assert system.counters.transaction_retries == 0

@@ -266,7 +266,7 @@ async def test_outcomes_stay_in_a_journal_that_removes_nothing_else(journal):
 
 
 @pytest.mark.asyncio
-async def test_no_sweep_lists_the_entities_of_a_program_without_transactions():
+async def test_the_sweep_begins_with_the_first_transaction_and_outlasts_a_restart():
     clock = MovableClock()
     reads = []
     journal = FaultyJournal(MemoryJournal())
@@ -276,10 +276,13 @@ async def test_no_sweep_lists_the_entities_of_a_program_without_transactions():
         journal.on_read = reads.append
         await later(system, clock, days=30)
         assert "streams" not in reads
+        assert "transactions" not in await journal.features()
         with pytest.raises(Rejected):
-            await system.atomically(system.get(Draft, "d").check())
-        await later(system, clock, days=1)
+            await system.atomically(system.get(Draft, "d").check(), idempotency_key="t")
+    async with node(journal, clock) as system:
+        await later(system, clock, days=30)
         assert "streams" in reads
+        assert await journal.count_keys("cleanup.draft/d", since_us=0) == 0
 
 
 @pytest.mark.asyncio
