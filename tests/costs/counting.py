@@ -24,7 +24,7 @@ _SETTLE_S = 2.0
 
 
 def counting_journal(operations: Counter[str]) -> MemoryJournal:
-    """Returns a journal that counts its operations. A wrapper would hide the optional ones, such as bulk reads."""
+    """Returns a journal that counts its operations."""
 
     def counted(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         def operation(*args: Any, **options: Any) -> Any:

@@ -3,7 +3,6 @@
 import asyncio
 import gc
 from itertools import pairwise
-from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -156,8 +155,10 @@ class Broken(ForwardingStore):
 
     broken = ""
     errors = 0
-    read_only = False
-    allow_standby = require_standby = Mock()
+
+    @property
+    def standby(self):
+        return self
 
     async def standby_state(self):
         self._check("standby_state")

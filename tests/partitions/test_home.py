@@ -263,7 +263,7 @@ class NoHeartbeats(ForwardingStore):
     fails = False
 
     async def _forward(self, method, /, *args, **options):
-        if self.fails and method in ("heartbeat", "heartbeat"):
+        if self.fails and method == "heartbeat":
             raise JournalUnavailable("The table of members is locked.")
         return await super()._forward(method, *args, **options)
 

@@ -156,7 +156,7 @@ class Damaged(ForwardingStore):
     stream = "state.counter/0"
 
     async def _forward(self, method, /, *args, **options):
-        is_read = method in READS or method.endswith(".read_beginnings")
+        is_read = method in READS or method == "read_beginnings"
         if is_read and (args[0] == self.stream or (not isinstance(args[0], str) and self.stream in args[0])):
             raise JournalCorrupt("A page is damaged.")
         return await super()._forward(method, *args, **options)

@@ -150,7 +150,7 @@ async def test_a_transaction_that_commits_between_two_pages_keeps_its_order(prog
     schema = await program.connection.fetchval("SELECT current_schema()")
     bulk = Program(program.system, await asyncpg.connect(postgres.url, server_settings={"search_path": schema}))
     late = program.connection.transaction()
-    store = program.system.store
+    store = program.system.store.inbox
     take_in = store.take_in
     pages = []
 
