@@ -1,6 +1,5 @@
 """URLs of journals."""
 
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite_paths import meant_file
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.erasure.database import database_at
+from actorkit.projection.database.engine import engine_of
 
 
 def test_memory() -> None:
@@ -57,7 +57,6 @@ def test_journals_to_come(url: str) -> None:
 
 @pytest.mark.thorough
 def test_the_projections_database_and_the_vault_get_no_stray_text(tmp_path: Path) -> None:
-    engine_of = import_module("actorkit.projection.database.engine").engine_of
     url = f"sqlite:///{tmp_path}/shop.db"
     for untidy in (f"{url} ", f"{url}\r", f'"{url}"'):
         assert engine_of(untidy).url.database == f"{tmp_path}/shop.db"
