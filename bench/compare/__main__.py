@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 import traceback
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -55,12 +55,10 @@ def _install(part: str) -> None:
 
 
 def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:
-    try:
-        python = interpreter("ray")
-    except NotInstalled:
-        python = interpreter("actorkit")  # The report then names Ray as missing.
     output = directory / "report.json"
-    command = [python, "-m", "bench.report", "--output", output, *(["--quick"] if quick else [])]
+    command = [interpreter("actorkit"), "-m", "bench.report", "--output", output, *(["--quick"] if quick else [])]
+    with suppress(NotInstalled):  # The report then names Ray as missing.
+        command += ["--ray-python", interpreter("ray")]
     process = subprocess.Popen(command, cwd=ROOT)
     try:
         if status := process.wait(REPORT_MAX_S):

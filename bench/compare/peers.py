@@ -22,7 +22,7 @@ REQUIREMENTS = {
 }
 """By environment. ``requirements.lock`` pins what has no version here."""
 RAY_PYTHON = "3.14"
-"""Ray has no build for 3.15 yet. All sides of its report run on this version."""
+"""Ray has no build for 3.15 yet. Only Ray's side of the report runs on this version."""
 JVM_OPTIONS = ("-XX:+UseParallelGC", "-Xms2g")
 
 

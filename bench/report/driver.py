@@ -1,12 +1,15 @@
 """The one caller that times every implementation, and verifies its results."""
 
+import asyncio
 import gc
+import sys
 import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from bench.measure import scratch
 from bench.report.workloads import Check, Request, Workload
 
 
@@ -29,9 +32,40 @@ class Actors(Protocol):
 Implementation: TypeAlias = Callable[[Workload, Path], AbstractAsyncContextManager[Actors]]
 """Starts the actors of a workload, with their files in an empty directory."""
 
+Plans: TypeAlias = dict[str, dict[int, Workload]]
+"""The workloads by figure, and by the value on its horizontal axis."""
+
+
+class Run(NamedTuple):
+    figure: str
+    x: int
+    implementation: str
+    quantities: dict[str, float]
+
 
 class WrongResultError(Exception):
     """An implementation disagrees with the rules, so its time means nothing."""
+
+
+async def time_plans(implementations: dict[str, Implementation], plans: Plans, rounds: int) -> list[Run]:
+    """Times each implementation ``rounds`` times on each workload."""
+    runs: list[Run] = []
+    # The plans are large, and the garbage collector must not scan them during a run.
+    gc.freeze()
+    try:
+        for figure, by_x in plans.items():
+            for x, workload in by_x.items():
+                for name, implementation in [*implementations.items()] * rounds:
+                    if figure == "sequential" and name == "ray_batched":
+                        continue  # A single request is no batch.
+                    with scratch() as directory:
+                        quantities = await time_run(implementation, workload, directory)
+                    runs.append(Run(figure, x, name, quantities))
+                    print(f"{figure} {x}, {name}: {quantities['total_s']:.2f} s", file=sys.stderr)
+                    await asyncio.sleep(0)  # Ray's calls block the loop, so Ctrl-C takes effect here.
+    finally:
+        gc.unfreeze()
+    return runs
 
 
 async def time_run(implementation: Implementation, workload: Workload, directory: Path) -> dict[str, float]:

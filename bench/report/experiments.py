@@ -1,22 +1,24 @@
-"""The points of both figures, the published totals, and the loop that measures them."""
+"""The points of both figures, the published totals, and the order in which the sides are measured."""
 
 import asyncio
 import gc
+import json
 import os
+import pickle
 import platform
 import sqlite3
+import subprocess
 import sys
-from contextlib import ExitStack
+import tempfile
 from dataclasses import asdict, dataclass
-from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import actorkit
-from bench.measure import scratch
 from bench.report import with_actorkit, with_python, workloads
-from bench.report.driver import Implementation, time_run
-from bench.report.local_ray import local_ray
-from bench.report.with_ray import RayActors
+from bench.report.driver import Plans, time_plans
+
+_ROOT: Final = Path(__file__).parents[2]
 
 # Seconds in plain Python and on Ray, by snapshot interval (0 is none) and by the number of actors.
 _PUBLISHED_BANK: Final = {
@@ -62,11 +64,12 @@ QUICK: Final = Sizes(
 )
 
 
-async def measure(sizes: Sizes, *, rounds: int = 1) -> dict[str, Any]:
-    """Returns the results as JSON values. If Ray cannot be imported, ``missing`` says so.
+async def measure(sizes: Sizes, *, rounds: int = 1, ray_python: str = sys.executable) -> dict[str, Any]:
+    """Returns the results as JSON values. If ``ray_python`` cannot import Ray, ``missing`` says so.
 
     Raises:
-        WrongResultError: An implementation returned a wrong reply, or recovered a wrong state.
+        WrongResultError: actorkit or plain Python returned a wrong reply, or recovered a wrong state.
+        CalledProcessError: Ray's side did so, or failed in another way.
     """
     plans = {
         "bank": {each: workloads.bank(sizes.bank_events, each, sizes.wave_events) for each in sizes.intervals},
@@ -79,37 +82,27 @@ async def measure(sizes: Sizes, *, rounds: int = 1) -> dict[str, Any]:
         },
     }
     results = _empty_results(sizes, rounds, plans)
-
-    async def run_all(implementations: dict[str, Implementation]) -> None:
-        for figure, by_x in plans.items():
-            for point, workload in zip(results[figure], by_x.values(), strict=True):
-                for name, implementation in [*implementations.items()] * rounds:
-                    if figure == "sequential" and name == "ray_batched":
-                        continue  # A single request is no batch.
-                    with scratch() as directory:
-                        run = await time_run(implementation, workload, directory)
-                    point["runs"].setdefault(name, []).append(run)
-                    print(f"{figure} {point['x']}, {name}: {run['total_s']:.2f} s", file=sys.stderr)
-                    await asyncio.sleep(0)  # Ray's calls block the loop, so Ctrl-C takes effect here.
-
-    with ExitStack() as stack:
-        # The plans are large, and the garbage collector must not scan them during a run.
-        gc.freeze()
-        stack.callback(gc.unfreeze)
-        await run_all({"actorkit": with_actorkit.start, "python": with_python.start})
-        # Ray starts last, so that its background processes do not slow the others.
-        try:
-            ray = stack.enter_context(local_ray())
-        except ImportError as error:
-            results["missing"]["Ray"] = f"it could not be imported ({error})"
-        else:
-            results["versions"]["Ray"] = ray.__version__
-            actors = RayActors(ray)
-            await run_all({"ray": actors.start, "ray_batched": partial(actors.start, batched=True)})
+    runs = await time_plans({"actorkit": with_actorkit.start, "python": with_python.start}, plans, rounds)
+    # Ray starts last, so that its background processes do not slow the others.
+    ray_side = await asyncio.to_thread(_measure_ray, ray_python, plans, rounds)
+    results["missing"] |= ray_side["missing"]
+    results["versions"] |= ray_side["versions"]
+    for figure, x, name, quantities in [*runs, *ray_side["runs"]]:
+        [point] = [each for each in results[figure] if each["x"] == x]
+        point["runs"].setdefault(name, []).append(quantities)
     return results
 
 
-def _empty_results(sizes: Sizes, rounds: int, plans: dict[str, dict[int, workloads.Workload]]) -> dict[str, Any]:
+def _measure_ray(python: str, plans: Plans, rounds: int) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as directory:
+        job = Path(directory, "job.pickle")
+        result = Path(directory, "result.json")
+        job.write_bytes(pickle.dumps((plans, rounds, gc.get_threshold())))
+        subprocess.run([python, "-m", "bench.report.ray_side", job, result], cwd=_ROOT, check=True)
+        return json.loads(result.read_text())
+
+
+def _empty_results(sizes: Sizes, rounds: int, plans: Plans) -> dict[str, Any]:
     results: dict[str, Any] = {
         "sizes": asdict(sizes),
         "workload": {

@@ -21,6 +21,7 @@ def section(results: dict[str, Any], folder: Path) -> str:
         figure(3, "bank", "snapshot interval (events)"),
         figure(4, "shipping", "number of actors"),
         _outcome(results),
+        _interpreters(results["versions"]),
     ]
     return "\n\n".join(parts)
 
@@ -37,6 +38,13 @@ def _outcome(results: dict[str, Any]) -> str:
         )
     lines.append(f"- In both figures, actorkit takes {_span(both, 'python')} times as long as plain Python.")
     return "\n".join(lines)
+
+
+def _interpreters(versions: dict[str, str]) -> str:
+    ray_python = versions.get("Ray's Python")
+    if ray_python is None:
+        return f"For these figures, all programs ran on Python {versions['Python']}, with actorkit's own base classes."
+    return f"For these figures, actorkit and plain Python ran on Python {versions['Python']}, and Ray on {ray_python}."
 
 
 def _ratio(point: Point, name: str, other: str) -> float:
