@@ -13,6 +13,7 @@ from actorkit._base.ids import NodeId, Trace
 from actorkit.cluster.member import Member
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
+from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, StoredSnapshot
 from actorkit.journal.records import AppendResult, EventPage
@@ -93,7 +94,7 @@ async def take_over(store: Any, *shards: int, owner: str = "another") -> list[in
     for status in await store.status(shards):
         if status.owner not in ("", owner):
             await store.leave(status.owner)
-    record = msgspec.msgpack.encode((Member(NodeId(owner, "1"), ""), {}))
+    record = msgspec.msgpack.encode((Member(NodeId(owner, "1"), "", supports=tuple(SUPPORTED.values())), {}))
     await store.heartbeat(owner, record, joins=True)
     return [answer.epoch for answer in await store.acquire(shards, owner=owner)]
 

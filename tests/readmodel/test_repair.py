@@ -56,6 +56,9 @@ class Journal(MemoryJournal):
             await asyncio.sleep(self.delay_s)
         return starts
 
+    async def read_tails(self, streams, *, limit):
+        return await super().read_tails([each for each in streams if each != self.unreadable], limit=limit)
+
     async def read_events(self, stream, **options):
         if stream == self.unreadable:
             raise SegmentUnreadable("The segment is missing.")

@@ -158,8 +158,8 @@ async def test_a_promoted_standby_cannot_confirm_a_read_of_its_predecessor() -> 
     router = connect(servers)
     await router.open(2)
 
-    async def read(parts):
-        found = await parts.leases.status()
+    async def read(store):
+        found = await store.status()
         servers[1].fail_over()
         return found
 

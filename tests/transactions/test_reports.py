@@ -257,3 +257,17 @@ async def test_the_first_transactions_of_each_generation_mark_the_journal_and_ru
     assert replies == [(9, 11), (9,)]
     assert "transactions" in await journal.features()
     assert system.counters.transaction_retries == 0
+
+
+async def test_a_first_burst_prepares_the_journal_once(actor_system):
+    class SlowToPrepare(FaultyJournal):
+        async def use_feature(self, feature):
+            requests.append(feature)
+            await asyncio.sleep(0.005)
+            await self.inner.use_feature(feature)
+
+    requests = []
+    journal = SlowToPrepare(MemoryJournal())
+    system = await actor_system(Wallet, journal=journal)
+    await asyncio.gather(*(atomically(system.get(Wallet, f"w{n}").deposit(1)) for n in range(20)))
+    assert requests == ["release_0_10", "transactions"]

@@ -49,8 +49,17 @@ async def wait(run: Run) -> tuple[datetime, datetime]:
     return run.now, await now()
 
 
+def modules_of_other_tests():
+    """freezegun would resolve their lazy imports, with ``datetime`` replaced."""
+    return [
+        name
+        for name in sys.modules
+        if name.startswith(("tests.", "examples.", "bench.")) and not __name__.startswith(name)
+    ]
+
+
 FREEZERS = {
-    "freezegun": lambda: freeze_time(NEW_YEAR),
+    "freezegun": lambda: freeze_time(NEW_YEAR, ignore=modules_of_other_tests()),
     "time-machine": lambda: time_machine.travel(NEW_YEAR, tick=False),
 }
 

@@ -179,7 +179,7 @@ async def test_the_clusters_activity_adds_up_nodes_and_remembers_one_that_has_go
     async def fetch(_, node):
         node.samples |= {sample.slot: sample for sample in samples[node.member.name]}
 
-    activity = ClusterActivity(SimpleNamespace(secret=b"secret"))
+    activity = ClusterActivity(SimpleNamespace(secret=b"secret", last_salt=0))
     activity._fetch = fetch
     a, b = (MemberView(name, name, "", "", "port", "up") for name in samples)
     await activity.refresh([a, b])

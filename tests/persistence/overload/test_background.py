@@ -59,7 +59,7 @@ def rebuild_beside(rate, *, on_same_node):
             began_s = world.loop.now_s
             rebuild_snapshot(entity, EVENTS)
             while not system.region.services.snapshots.saved:
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.01)
             return world.loop.now_s - began_s
 
         async def price(system, _):

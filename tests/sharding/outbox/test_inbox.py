@@ -181,7 +181,7 @@ async def test_a_transaction_that_commits_between_two_pages_keeps_its_order(prog
 
 async def test_a_shard_that_arrives_between_two_pages_waits_for_the_next_pass() -> None:
     shard = SimpleNamespace(number=0, direct=False)
-    region = Mock(shards=[shard], services=SimpleNamespace(store=object()))
+    region = Mock(shards=[shard], services=SimpleNamespace(store=SimpleNamespace(router=None)))
     region.shard_of.return_value = shard
     region.known.return_value = entity_type_of(Notebook)
     rows = [Posted(number, "Notebook", "a", "note", '{"what": "a"}') for number in (1, 2)]
