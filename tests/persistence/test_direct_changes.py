@@ -1,6 +1,7 @@
 """A method that changes the state without an event fails, and its change is gone."""
 
 import asyncio
+import copy
 import warnings
 from collections import defaultdict
 from dataclasses import dataclass
@@ -221,6 +222,12 @@ class Depot(PersistentActor[Shelves, Stocked], name="tests.direct-depot"):
     def lowest(self, counts: list[int]) -> int:
         return in_order([self.state.total, *counts])[0]
 
+    @query
+    def preview(self, key: int) -> int:
+        item = copy.copy(self.state.items[key])
+        item.left -= 1
+        return item.left
+
     @command
     def empty_the_middle(self, really: bool) -> None:
         self.emit(Stocked(0), Stocked(0))
@@ -230,16 +237,34 @@ class Depot(PersistentActor[Shelves, Stocked], name="tests.direct-depot"):
 
 
 @pytest.mark.verifies("P7")
-@pytest.mark.parametrize("size", [3, 3_000])
+@pytest.mark.parametrize(("size", "earlier_calls"), [(3, 12), (3_000, 5)])
 @pytest.mark.parametrize("mistake", [{"before": "field"}, {"after": "field"}, {"before": "item"}, {"after": "item"}])
-async def test_a_helpers_change_in_a_rare_branch_fails_on_a_busy_node(nodes, busy, size, mistake):
+async def test_a_helpers_change_in_a_rare_branch_fails_on_a_busy_node(nodes, busy, size, earlier_calls, mistake):
     depot = (await nodes.start()).get(Depot, "a")
     await depot.stock(size)
-    for _ in range(12):
+    for _ in range(earlier_calls):
         await depot.stock(0)
     with pytest.raises(HandlerFailed, match=r"Depot\.stock changed"):
         await depot.stock(0, **mistake)
     assert await depot.stock(0) == size
+
+
+@pytest.mark.verifies("P7")
+async def test_a_helpers_unwatched_change_of_a_large_state_is_discarded_and_then_fails(nodes, busy):
+    system = await nodes.start(snapshot_every_events=2)
+    depot = system.get(Depot, "a")
+    await depot.stock(3_000)
+    for _ in range(12):
+        await depot.stock(0)
+    with capture_logs() as lines:
+        assert await depot.stock(0, before="field") == 3_005
+        for _ in range(4):
+            await depot.stock(0)
+            await until(lambda: system.snapshots.is_idle)
+    assert "entity.state_diverged" in [line["event"] for line in lines]
+    assert await depot.stock(0) == 3_000
+    with pytest.raises(HandlerFailed, match=r"Depot\.stock changed"):
+        await depot.stock(0, before="field")
 
 
 async def test_a_suspect_with_a_small_state_needs_no_walk_on_a_busy_node(nodes, watches, busy):
@@ -255,6 +280,15 @@ async def test_a_suspect_that_names_no_field_of_a_large_state_rests_on_a_busy_no
     watches.reset_mock()
     for _ in range(40):
         assert await depot.lowest([7]) == 7
+    assert watches.call_count == 9
+
+
+async def test_a_query_that_changes_its_own_copy_of_a_record_rests_on_a_busy_node(nodes, watches, busy):
+    depot = (await nodes.start()).get(Depot, "a")
+    await depot.stock(3_000)
+    watches.reset_mock()
+    for _ in range(40):
+        assert await depot.preview(7) == 0
     assert watches.call_count == 9
 
 
