@@ -287,7 +287,7 @@ async def test_sqlite_keeps_neither_the_destroyed_key_nor_the_subject(tmp_path):
 @pytest.mark.parametrize(
     ("url", "erasures"),
     [
-        ("memory://", None),
+        ("sqlite:///:memory:", None),
         ("keys.db", None),
         ("sqlite:///keys.db", "sqlite:///./keys.db"),
         ("postgresql://user:hunter2@db.invalid/keys", None),
