@@ -353,6 +353,25 @@ async def test_a_stop_ends_in_time_and_counts_the_saves_that_it_gives_up(monkeyp
     assert 0 < sum(not state.items for state in states) <= line["count"] < len(ids)
 
 
+@pytest.mark.parametrize(("hook", "events"), [(forever, ["sharded.hooks_given_up"]), (lambda _: 1 / 0, [])])
+async def test_a_broken_stop_hook_is_not_reported_as_a_lost_save(hook, events):
+    hooks["stopped"] = hook
+    with capture_logs() as logs:
+        async with ActorSystem(MemoryJournal(), clock=LoopClock()) as system:
+            await system.get(Room, "r").add_unsaved(1)
+    assert [line["event"] for line in logs if line["event"].endswith("given_up")] == events
+
+
+async def test_a_stop_without_time_counts_only_unsaved_states_as_lost():
+    settings = SystemSettings(sharded=ShardedSettings(stop_all_timeout_s=0.001))
+    hooks["stopped"] = forever
+    with capture_logs() as logs:
+        async with ActorSystem(MemoryJournal(), clock=LoopClock(), settings=settings) as system:
+            await asyncio.gather(*(system.get(Room, str(id)).add.begin(1) for id in range(250)))
+    counts = {line["event"]: line["count"] for line in logs if line["event"].endswith("given_up")}
+    assert counts == {"sharded.hooks_given_up": 250}
+
+
 # -------------------------------------------------------------------------------------------------------- declarations
 
 T = TypeVar("T")
