@@ -7,6 +7,8 @@ from functools import partial
 import pytest
 
 from actorkit import ActorSystem
+from actorkit.errors import RecoveryFailed
+from actorkit.persistence.published import Published
 from tests.compatibility import shared_tills
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.mixed_calls import call_old, id_on, shows
@@ -41,6 +43,36 @@ async def test_each_release_shows_its_own_values_beside_a_canary_and_after_it(tm
                 await system.get(SharedTill, id).fill(1)
             await shows(partial(viewed, system), dict.fromkeys(kept, 4))
         await shows(viewed_on_old, dict.fromkeys(kept, -4))
+
+
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE])
+async def test_a_read_raises_while_an_older_owner_has_a_state_whose_value_fails_here(tmp_path, release, monkeypatch):
+    def shown_unless_13(published, actor):
+        result = shown(published, actor)
+        if result.value == 13:
+            raise ValueError("unlucky")
+        return result
+
+    shown = Published.shown
+    monkeypatch.setattr(Published, "shown", shown_unless_13)
+    url = f"sqlite:///{tmp_path}/journal.db"
+    negated = inspect.getsource(shared_tills).replace(METHOD, METHOD + "-")
+    async with old(unpack_release(release, tmp_path / release), negated, url) as node:
+        assert node.ready, node.said
+        async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
+            await until(lambda: system.region.served_shards and system.ready is None)
+            id = id_on(system, "a", new=False)
+            view = system.view(SharedTill.cents)
+            await system.get(SharedTill, id).fill(3)
+            await shows(partial(viewed, system), {id: 3})
+            await system.get(SharedTill, id).fill(10)
+            await until(lambda: system.read_model.skipped)
+            with pytest.raises(RecoveryFailed, match=id):
+                view.get(id)
+            await shows(partial(call_old, node, viewed), {id: -13})
+            await system.get(SharedTill, id).fill(1)
+            await until(lambda: view.incomplete is None)
+            assert view.get(id).value == 14
 
 
 @pytest.mark.parametrize("release", [PREVIOUS_RELEASE])

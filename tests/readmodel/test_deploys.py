@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from actorkit import SystemSettings
-from actorkit.errors import InvalidCursor
+from actorkit.errors import InvalidCursor, RecoveryFailed
 from actorkit.readmodel.replaying import catching_up, journal_reader
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.readmodel.replication import replicator
@@ -198,10 +198,13 @@ async def test_every_node_says_that_a_value_is_missing(simulated_cluster):
         await settled(cluster)
     for node in nodes:
         assert "item/i7" in node.system.view(Item.units).incomplete
+        with pytest.raises(RecoveryFailed, match="'i7'"):
+            node.system.view(Item.units).get("i7")
     await cluster.surely(cluster.get(Item, "i7").discard)
     await asyncio.sleep(FORGOTTEN_S)
     for node in nodes:
         assert node.system.view(Item.units).incomplete is None
+        assert len(node.system.view(Item.units)) == len(IDS) - 1
 
 
 async def test_a_reader_can_wait_for_a_deletion_that_the_views_have_forgotten(simulated_cluster):

@@ -11,7 +11,7 @@ from actorkit import ActorSystem, Overloaded, PersistentActor, Presence, Unavail
 from actorkit._node.config import SystemSettings
 from actorkit._util.loops import check_loop
 from actorkit.clock import SystemClock
-from actorkit.errors import InvalidCursor, JournalUnavailable
+from actorkit.errors import InvalidCursor, JournalUnavailable, RecoveryFailed
 from actorkit.readmodel import Query, View
 from actorkit.readmodel.replaying.journal_reader import JournalReader
 from actorkit.readmodel.settings import ReadModelSettings
@@ -165,6 +165,15 @@ async def test_a_start_that_is_cancelled_while_its_views_load_closes_everything(
     with pytest.raises(asyncio.CancelledError):
         await starting
     assert system.ready == "it has stopped"
+
+
+async def test_reads_that_need_a_value_which_cannot_be_computed(monkeypatch):
+    system = ActorSystem("memory://", shards=4)
+    async with system:
+        await system.get(GuardedSong, "other").like()
+    monkeypatch.setattr(Liked, "__init__", None)
+    async with system:
+        assert await refused(system.view(GuardedSong.liked), RecoveryFailed) == guarded_by("loaded")
 
 
 async def test_reads_after_the_stop_and_after_the_next_start():

@@ -42,10 +42,12 @@ async def fill_crates(run: Run, ids: list[str]) -> None:
         await run.get(Crate, id).stock(1)
 
 
-async def read(node, token, published=Item.units, deadline_s=30):
+async def read(node, token, published=Item.units, deadline_s=30, *, is_partial=False):
     async def work():
         view = node.system.view(published)
         await view.caught_up(token, deadline_s=deadline_s)
+        if is_partial:
+            view = view.partial()
         return {id: entry.value for id, entry in view.items().items()}
 
     return await on(node, work())
@@ -223,12 +225,12 @@ async def test_a_value_that_cannot_be_computed_is_an_error_for_its_own_token_onl
     await stop(cluster, "node-1")
     monkeypatch.setattr(shop, "UNLUCKY", {"i1"})
     node = await start(cluster, "node-1")
-    assert (await read(node, token_of(PersistenceId("item", "i2"))))["i2"] == 1
+    assert (await read(node, token_of(PersistenceId("item", "i2")), is_partial=True))["i2"] == 1
     with pytest.raises(TimeoutError, match="stream_skipped"):
         await read(node, token_of(PersistenceId("item", "i1")), deadline_s=1)
     many = [f"m{number}" for number in range(70)]
     token = await stock(cluster, many)
-    assert (await read(node, token, deadline_s=1)).items() >= dict.fromkeys(many, 1).items()
+    assert (await read(node, token, deadline_s=1, is_partial=True)).items() >= dict.fromkeys(many, 1).items()
     assert "item/i1" in node.system.view(Item.units).incomplete
 
 

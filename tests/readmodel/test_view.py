@@ -199,7 +199,7 @@ async def test_an_actor_whose_constructor_fails_does_not_keep_the_read_model_fro
     system = await nodes.start(ScriptedJournal(journal.inner))
     view = system.view(Moody.balance)
     await spin_until(lambda: system.ready is None)
-    assert len(view) == 1, "the other one"
+    assert len(view.partial()) == 1, "the other one"
 
 
 async def test_all_views_of_classes_named_at_the_start_are_rebuilt_by_one_reading(nodes: Nodes) -> None:
