@@ -15,8 +15,9 @@ RULES: Final = 6
    passed when its wait began. The function computes in the node's ``decimal`` context.
 5. A run that fails compensates a step that was rejected in an exception group. The condition of a ``while`` loop is no
    cleanup.
-6. An abandoned start cancels its child. A dropped call, or the start of a finished child of an earlier round, holds the
-   run. A step that was rejected in an exception group makes a failing run stuck if its compensation takes a result.
+6. An abandoned start cancels its child. A dropped call holds the run, and so does the start of a finished child of an
+   earlier round whose id is made from the run's. A step that was rejected in an exception group makes a failing run
+   stuck if its compensation takes a result.
 """
 COMMON_RULES: Final = 3
 """The rules of releases 0.3.0 to 0.7.0. ``Began`` stores later ones in a field of their own."""

@@ -188,3 +188,36 @@ async def test_each_round_may_start_a_run_that_another_caller_has_finished(actor
     system = await actor_system()
     await system.get(bill, "s")()
     assert await system.get(subscription, "s")("call", 1, 0) == 2100
+
+
+@workflow(name="starts-import")
+async def import_file(run: Run) -> None:
+    await act(run.id)
+
+
+@workflow(name="starts-poller")
+async def poller(run: Run, name: str, rounds: int, reads_id: bool) -> None:
+    if reads_id:
+        name = name.format(run.id)
+    await run.get(import_file, name)()
+    if rounds:
+        run.again(poller, name, rounds - 1, reads_id)
+
+
+@pytest.mark.parametrize(
+    ("id", "name", "reads_id"),
+    [("inbox", "a.csv", True), ("inbox", "inbox/a.csv", False), ("1", "order-17", True), ("in", "invoice", True)],
+)
+async def test_a_child_with_a_business_id_runs_once_for_all_rounds(actor_system, id, name, reads_id):
+    run = (await actor_system()).get(poller, id)
+    await run.start(name, 2, reads_id)
+    await reaches(run, "done")
+    assert effects == [name]
+
+
+@pytest.mark.parametrize(("id", "name"), [("s", "{}-bill"), ("7", "bill{}"), ("7", "17/{}"), ("a/b", "bill:{}:1")])
+async def test_a_child_whose_id_is_made_from_the_parents_holds_the_next_round(actor_system, id, name):
+    run = (await actor_system()).get(poller, id)
+    await run.start(name, 1, True)
+    await reaches(run, "held")
+    assert effects == [name.format(id)]
