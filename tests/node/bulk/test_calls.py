@@ -28,7 +28,7 @@ from actorkit import (
     workflow,
 )
 from actorkit._node import bulk
-from actorkit.errors import UnreadableReply
+from actorkit.errors import ConfigurationError, InvalidId, UnreadableReply
 from actorkit.testing import ActorSystems
 from tests.node.bulk.ledgers import Ledger, entries
 from tests.support.waiting import block_until, until
@@ -171,6 +171,57 @@ async def test_an_unreadable_reply_is_an_outcome_and_is_not_repeated(actor_syste
     outcomes = [each async for each in call_many(entries(system, [1, 2]))]
     assert outcomes == [CallOutcome("1", "import-1", error=unreadable), CallOutcome("2", "import-2", 2)]
     assert len(faults.times_s) == 2
+
+
+def enter(system, id, key="import"):
+    return system.get(Ledger, id).enter.options(idempotency_key=key)
+
+
+BAD_ROWS = {
+    "a wrong type": (lambda system: enter(system, "bad")(None), "/bad' with the idempotency key 'import'"),
+    "a missing value": (lambda system: enter(system, "bad")(), "/bad' with the idempotency key 'import'"),
+    "a transaction": (lambda system: atomically(system.get(Ledger, "bad").enter(None)), "/bad'"),
+    "a start": (lambda system: system.get(bulk_entry, "bad").start(None), "/bad'"),
+    "a signal": (lambda system: system.get(bulk_entry, "bad").signal(object()), "/bad'"),
+    "no id": (lambda system: enter(system, None)(1), "item 3"),
+    "no key": (lambda system: enter(system, "bad", key="")(1), "item 3"),
+    "no call": (lambda system: None, "item 3"),
+    "the iterator": (lambda system: int("x"), "item 3"),
+}
+
+
+@pytest.mark.parametrize(("make", "named"), BAD_ROWS.values(), ids=BAD_ROWS)
+async def test_an_error_that_ends_an_import_names_its_row(actor_system, make, named):
+    def calls():
+        yield from entries(system, [1, 2])
+        yield make(system)
+
+    system = await actor_system(Ledger)
+    outcomes = call_many(calls())
+    assert (await anext(outcomes)).reply == 1
+    assert (await anext(outcomes)).reply == 2
+    with pytest.raises((TypeError, ValueError, InvalidId)) as caught:
+        await anext(outcomes)
+    notes = "\n".join(caught.value.__notes__)
+    assert named in notes
+    assert "/2' with the idempotency key 'import-2'" in notes
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("error", [Overloaded("a queue", limit=1), ConfigurationError("no transactions")])
+async def test_a_call_that_gets_no_answer_is_named(actor_system, monkeypatch, error):
+    system = await actor_system(Ledger)
+    Faults(system, monkeypatch, *[error] * 20)
+    with pytest.raises(type(error), match="/7' with the idempotency key 'import-7'"):
+        await anext(call_many(entries(system, [7])))
+
+
+@pytest.mark.thorough
+def test_a_client_names_the_row_that_ends_an_import():
+    with Client(lambda: ActorSystem("memory://")) as client:
+        calls = (enter(client, id)(amount) for id, amount in [("a", 1), ("b", None)])
+        with pytest.raises(TypeError, match=r"/b' with the idempotency key 'import'\n.* item 2"):
+            list(client.call_many(calls))
 
 
 @pytest.mark.pure
