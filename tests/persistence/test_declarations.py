@@ -468,7 +468,7 @@ async def test_a_value_of_another_type_than_declared_is_the_callers_mistake_and_
     system = await nodes.start()
     account: Any = system.get(Account, "a")
     for args in (("1",), (1.5,), (True,), (1, 2)):
-        with pytest.raises(TypeError, match=r"^Account\.put: .*`(amount|note)`$"):
+        with pytest.raises(TypeError, match=r"^Account\.put: .*`(amount|note)`\nFrom the call to 'account/a'$"):
             account.put(*args)
     assert Account.runs == [], "no handler has seen it"
     assert await account.balance() == 0

@@ -260,7 +260,9 @@ def test_after_its_handler_has_ended_an_actor_can_do_nothing() -> None:
 
 
 def test_arguments_that_do_not_fit_are_refused_before_anything_runs() -> None:
-    with pytest.raises(TypeError, match=r"^Hall\.take: .* in the argument `at_most`$"):
+    with pytest.raises(
+        TypeError, match=r"^Hall\.take: .* in the argument `at_most`\nFrom the call to 'tests.hall/id'$"
+    ):
         given(Hall).when(lambda hall: hall.take("two"))  # type: ignore[arg-type]
     with pytest.raises(TypeError, match=r"^Hall\.add: "):
         given(Hall).when(lambda hall: hall.add())  # type: ignore[call-arg]
