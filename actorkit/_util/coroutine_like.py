@@ -16,7 +16,7 @@ from actorkit._util.old_runs import is_in_old_run
 
 R = TypeVar("R")
 
-_REPLIES: Final = (str, bytes, Number, Enum, UUID, date, time, timedelta, list, tuple, dict, set, frozenset)
+_REPLIES: Final = (str, bytes, Number, Enum, UUID, date, time, timedelta, list, tuple, dict, frozendict, set, frozenset)
 """A program compares a call with such a value only if it has forgotten ``await``."""
 
 if TYPE_CHECKING:

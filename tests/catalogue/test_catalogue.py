@@ -10,6 +10,8 @@ restarted original that of ``first``
 edited    edited   that of ``restarted``
 fresh     edited   empty
 ========= ======== ==========================
+
+All that happens twice: with the programs as they are written, and as ``respelling.py`` writes them in today's Python.
 """
 
 import fcntl
@@ -24,6 +26,7 @@ from typing import Any
 import pytest
 
 from tests.catalogue.listing import BEFORE_RESTART, CALLS, PROGRAMS, Program, all_programs
+from tests.catalogue.respelling import respell_folder
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -49,31 +52,40 @@ def run_stage(folder: Path, stage: str, journal: str, environment: dict[str, str
     return json.loads(report.read_text()) | {"stderr": process.stderr}
 
 
-def run_stages(folder: Path) -> Reports:
-    shutil.copytree(PROGRAMS, folder / "programs", ignore=shutil.ignore_patterns("__pycache__"))
+def run_stages(folder: Path, spelling: str) -> Reports:
+    source = folder / "programs"
+    if spelling == "newer":
+        source = folder / "older"
+    shutil.copytree(PROGRAMS, source, ignore=shutil.ignore_patterns("__pycache__"))
+    if spelling == "newer":
+        changes = respell_folder(source, folder / "programs")
+        assert len(changes) == 5, changes
+        assert min(changes.values()) >= 5, changes
     reports = {}
     reports["first"] = run_stage(folder, "first", "old.db", {})
     reports["restarted"] = run_stage(folder, "restarted", "old.db", {})
     environment: dict[str, str] = {}
     for program in CATALOGUE:
-        program.edit(folder / "programs")
+        program.edit(source)
         environment |= program.environment
+    if spelling == "newer":
+        respell_folder(source, folder / "programs")
     reports["edited"] = run_stage(folder, "edited", "old.db", environment)
     reports["fresh"] = run_stage(folder, "fresh", "fresh.db", environment)
     return reports
 
 
-@pytest.fixture(scope="module")
-def reports(tmp_path_factory: pytest.TempPathFactory) -> Reports:
+@pytest.fixture(scope="module", params=["older", "newer"])
+def reports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Reports:
     """xdist sets up a module's fixture in each worker that gets one of its tests, so the workers share a file."""
     shared = tmp_path_factory.getbasetemp()
     if "PYTEST_XDIST_WORKER" in os.environ:
         shared = shared.parent
-    stored = shared / "catalogue.json"
-    with (shared / "catalogue.lock").open("w") as lock:
+    stored = shared / f"catalogue-{request.param}.json"
+    with (shared / f"catalogue-{request.param}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stored.exists():
-            stored.write_text(json.dumps(run_stages(tmp_path_factory.mktemp("catalogue"))))
+            stored.write_text(json.dumps(run_stages(tmp_path_factory.mktemp("catalogue"), request.param)))
     return json.loads(stored.read_text())
 
 

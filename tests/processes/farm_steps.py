@@ -9,9 +9,7 @@ import time
 from pathlib import Path
 
 from actorkit import Run, Workers, dependency, inject, last_progress, progress, publish, step, step_key, workflow
-lazy from tests.processes.farm_model import Model as LibraryModel
-
-type Model = LibraryModel
+lazy from tests.processes.farm_model import Model
 
 pool = Workers("farm")
 
@@ -23,7 +21,7 @@ def record(name: str) -> None:
 
 @dependency
 def farm_model() -> Model:
-    return LibraryModel()
+    return Model()
 
 
 @step(on=pool)

@@ -7,6 +7,7 @@ Values:
 - ``encoding``: encodes the values of a declared type, and rejects those that would be read back differently.
 - ``values``: compares a value with its decoded copy, and gives equal values equal bytes for digests.
 - ``codec``: the encoder and decoder of a type. ``zones`` adds time zones, and ``containers`` those of ``collections``.
+- ``annotations``: reads a user's annotations, and looks through aliases, unions and generic bases.
 - ``signatures``: binds, encodes and digests the arguments of a handler.
 - ``varying_defaults``: recognizes the digest of a call after a default such as ``date.today`` has changed.
 - ``untyped``: encodes values that have no declared type.

@@ -11,6 +11,11 @@ Whether code has changed:
 - ``plain_values``: looks into a value without running its code.
 - ``sources``: the user's modules, and the versions of libraries. ``statements``: the syntax of one module.
 
+When a program is complete:
+
+- ``lazy_modules``: imports the lazily imported modules that may declare something.
+- ``deferred``: declarations whose annotations name something that is defined later.
+
 Whether a faster path is safe:
 
 - ``instrumenting``: compiles the form of an ``@applies`` method that reports its changes to an undo log.

@@ -1,0 +1,86 @@
+"""Imports the lazily imported modules in which a program may declare something for actorkit.
+
+A node must know every entity, workflow, upcaster and rejection before it reads the journal or gets a call. Other
+modules stay lazy, because a program may rely on that: they may be slow to import, or need a package that is missing.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import decode_source
+from pathlib import Path
+from typing import Final
+
+from actorkit.persistence.user_code.deferred import complete_declarations
+from actorkit.persistence.user_code.sources import HOMES, globals_of, is_own, top_of
+from actorkit.persistence.user_code.statements import Outline
+from actorkit.persistence.user_code.used_code import absolute_name
+
+_examined: Final[set[str]] = set()
+
+
+def load_program(*homes: str) -> None:
+    """Import those modules, and complete all declarations. ``homes`` are further modules of the user's."""
+    main = globals_of(sys.modules.get("__main__"))
+    own = {*HOMES, *homes, getattr(main.get("__spec__"), "name", "__main__")}
+    own = {top_of(each) for each in own} - {"actorkit"} or {"__main__"}
+    while names := sorted(sys.lazy_modules - _examined):
+        for name in _declaring(names, own, main.get("__file__")):
+            # The program gets the same error if it uses the module.
+            with suppress(Exception, SystemExit):
+                import_module(name)
+    complete_declarations()
+
+
+def _declaring(names: Iterable[str], homes: set[str], script: object) -> Iterator[str]:
+    """Yield the user's modules that import actorkit, among these modules and those that they import in turn."""
+    pending = list(names)
+    for name in pending:
+        if name in _examined:
+            continue
+        _examined.add(name)
+        if name in sys.modules or not any(is_own(name, home) for home in homes):
+            continue
+        pending.append(name.rpartition(".")[0] or name)
+        spec = _spec_of(name)
+        # Under its own name, the running script would run a second time.
+        if spec is None or spec.origin in (None, script):
+            continue
+        imported = _imported_by(spec)
+        if imported is None or "actorkit" in map(top_of, imported):
+            yield name
+        else:
+            pending += imported
+
+
+def _spec_of(name: str) -> ModuleSpec | None:
+    """Like ``importlib.util.find_spec``, which would import the module's package. A missing module has no origin."""
+    package = name.rpartition(".")[0]
+    path = None
+    if package:
+        path = globals_of(sys.modules.get(package)).get("__path__")
+        if package not in sys.modules:
+            path = getattr(_spec_of(package), "submodule_search_locations", None)
+        if path is None:
+            return None
+    for finder in sys.meta_path:
+        with suppress(ImportError, LookupError, AttributeError, ValueError):
+            if (spec := finder.find_spec(name, path)) is not None:
+                return spec
+    # Python finds a namespace package only once its parent has been imported.
+    folders = [Path(each, name.rpartition(".")[2]) for each in path or ()]
+    spec = ModuleSpec(name, None)
+    spec.submodule_search_locations = [str(each) for each in folders if each.is_dir()] or None
+    return spec
+
+
+def _imported_by(spec: ModuleSpec) -> list[str] | None:
+    """Return the modules that a module may import outside of its functions, or ``None`` if it has no source."""
+    try:
+        outline = Outline(decode_source(Path(str(spec.origin)).read_bytes()))
+    except OSError, SyntaxError, ValueError:
+        return None
+    namespace = {"__package__": spec.parent}
+    return [".".join([absolute_name(module, namespace), *steps]) for module, steps in outline.imports]
