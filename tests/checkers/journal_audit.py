@@ -1,7 +1,7 @@
 """Audit of a journal: is what it holds a history that can have happened, and is everything there that was acknowledged?
 
 - F: per shard positions rise (without holes, where the engine says so); per stream sequences have no holes and nothing
-  is there twice; times and epochs never fall; no command and no idempotency key has two effects.
+  is there twice; times, epochs and an owner's stamps never fall; no command and no idempotency key has two effects.
 - I: what callers were told is stored, with the same answer; what they were told was not executed is not.
 - P24: each transaction is stored at all of its entities (see ``commits``).
 - P7: a snapshot is what the events up to it add up to.
@@ -18,6 +18,7 @@ from actorkit.journal.protocols import Recorded
 from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.records import stamp_of
 from actorkit.persistence.recovering.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.commits import Commit, Commits, stored_id, stored_result
@@ -56,6 +57,7 @@ def audit_journal(contents: Contents, *, keys_window_us: int | None = None) -> l
 def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Iterator[Violation]:
     subject = f"shard {shard}"
     position, epoch, gaps = 0, 1, Gaps(contents.gaps)
+    stamps: dict[int, int] = {}
     for record in log:
         where = f"position {record.position} ({record.stream}, event {record.sequence})"
         if record.shard != shard:
@@ -68,6 +70,10 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
             )
         if record.epoch < epoch:
             yield Violation("F", subject, f"{where} was written under epoch {record.epoch}, after epoch {epoch}")
+        own_stamp = stamp_of(record.metadata)
+        if 0 < own_stamp < stamps.get(record.epoch, 0):
+            yield Violation("F", subject, f"{where} was decided before the record that precedes it")
+        stamps[record.epoch] = own_stamp
         position, epoch = record.position, max(epoch, record.epoch)
     status = contents.status.get(shard)
     if status is None:

@@ -268,7 +268,10 @@ async def read_with_a_token(cluster, readers):
 
 def test_a_read_with_a_token_costs_no_more_beside_more_entities():
     async def scenario(clusters, items):
-        return await read_with_a_token(await shop(clusters, items), readers=20)
+        cluster = await shop(clusters, items)
+        # A periodic round of gossip may fall into one of the reads.
+        reads = [await read_with_a_token(cluster, readers=20) for _ in range(3)]
+        return sorted(reads, key=lambda counts: counts["gossip_bytes"])[1]
 
     small, large = at_two_sizes(scenario, 30)
     assert_no_growth(small, large, "calls", "gossip_bytes")

@@ -6,6 +6,12 @@ from tests.support.selection import folder_marks
 pytest_itemcollected = folder_marks(pytest.mark.short_lease)
 
 
+@pytest.fixture(autouse=True)
+def overlapping_commits(monkeypatch):
+    """Commits overlap as with a distant standby, although these servers are on the same machine."""
+    monkeypatch.setattr("actorkit.journal.batching._QUICK_S", 0.0)
+
+
 @pytest.fixture(scope="package")
 def servers():
     with running_pair() as pair:

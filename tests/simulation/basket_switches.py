@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from actorkit.journal import writer
+from actorkit.journal import batching
 from actorkit.persistence.handling.deduplication import Deduplicator
 from actorkit.sharding.shard import Shard
 from actorkit.testing.simulation import Fault, FaultPlan
@@ -76,12 +76,12 @@ def _all_keys_are_new() -> list[Any]:
 
 
 def _joined_appends_are_split() -> list[Any]:
-    together = writer._must_commit_together
+    together = batching._must_commit_together
 
     def unless_joined(first: Any, second: Any) -> bool:
         return not second.is_joined and together(first, second)
 
-    return [patch.object(writer, "_must_commit_together", unless_joined)]
+    return [patch.object(batching, "_must_commit_together", unless_joined)]
 
 
 def _only_the_first_append_is_recovered() -> list[Any]:

@@ -11,6 +11,7 @@ from unittest.mock import patch
 
 import msgspec
 
+from actorkit.journal.batching import Batching
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.extension.fencing import FenceChecks
 from actorkit.persistence.handling.keys import Keys
@@ -147,6 +148,15 @@ def _shards_are_given_up_at_once() -> list[Any]:
             self._loop.call_later(1.0 + number / 1000, submit, call)
 
     return [patch.object(Entities, "is_quiet", lambda self, shard: True), patch.object(Region, "evict", evicted)]
+
+
+def _commits_share_shards() -> list[Any]:
+    choose = Batching.choose
+
+    def chosen(self: Batching, queue: Any, sizes_bytes: Any, busy: Any, splits: bool) -> list[int]:
+        return choose(self, queue, sizes_bytes, set(), splits)
+
+    return [patch.object(Batching, "choose", chosen)]
 
 
 def _the_clock_may_be_read_at_any_time() -> list[Any]:
@@ -293,6 +303,16 @@ SWITCHES: tuple[Switch, ...] = (
         _shards_are_given_up_at_once,
         lasts_min_s=2.0,
         load=Load(operations=30, hazards=1, errands=0, streams=2),
+    ),
+    Switch(
+        "one commit per shard",
+        "two commits in flight may share a shard, so that the later one can be stored first",
+        ("slow_appends", "write_errors"),
+        1,
+        _ANSWERS,
+        _commits_share_shards,
+        share=1.0,
+        lasts_min_s=4.0,
     ),
     Switch(
         "clock of workflows",
