@@ -35,7 +35,7 @@ SUBJECTS = {
         "catalogue",
         "many_types",
     ),
-    "postgres": ("durable_on_postgres", "required_standby"),
+    "postgres": ("durable_on_postgres", "required_standby", "standby_workflow"),
     "http": ("http_reserve", "http_remote_reserve", "availability", "generated_route", "broadcast"),
     "recovery": ("fail_over", "start", "many_entities", "recovery", "large_pool"),
     "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),

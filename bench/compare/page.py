@@ -57,7 +57,7 @@ def _block(name: str, results: Results, folder: Path) -> str:
         return _setup(results)
     blocks: dict[str, tuple[Callable[..., str], list[str]]] = {
         "service": (tables.service, ["service"]),
-        "standby": (tables.service, ["standby"]),
+        "standby": (tables.standby, ["standby"]),
         "baskets": (tables.baskets, ["baskets"]),
         "scale": (tables.scale, ["scale"]),
         "commands": (tables.commands, ["actorkit", "pekko", "one-statement"]),

@@ -5,7 +5,7 @@ from statistics import median
 from typing import Any
 
 from bench.compare.peers import BY_NAME, COMPILED, PEERS
-from bench.compare.service.loads import LOADS, STANDBY_LOADS
+from bench.compare.service.loads import ARRIVALS_PER_S, LOADS, STANDBY_LOADS
 from bench.compare.service.sides import SIDES
 from bench.compare.transfers import WAYS
 
@@ -79,7 +79,7 @@ def _basket_sides(result: Result, database: str, load: str) -> Result:
 
 def service(result: Result) -> str:
     """The capacity service, with a standby or without."""
-    loads = _service_loads(result)
+    loads = {load: sides for load, sides in _service_loads(result).items() if load not in ARRIVALS_PER_S}
     rows = []
     for side in loads["many"]:
         rates = [_rate(sides[side]) for sides in loads.values()]
@@ -89,6 +89,17 @@ def service(result: Result) -> str:
         rows.append([f"one node ÷ {title}", *ratios, ""])
     titles = LOADS | STANDBY_LOADS
     return _table(["requests/s", *(titles[load] for load in loads), "CPU µs, service + database"], rows)
+
+
+def standby(result: Result) -> str:
+    """The latency under random arrivals, and the rates under the other loads."""
+    sides = _service_loads(result)["arrivals"]
+    figures = "median_ms", "p99_ms"
+    rows = [[SIDES[side].title, *(number(median(_rounds(sides[side], name))) for name in figures)] for side in sides]
+    ratios = [ratio(_rounds(sides["sql"], name), _rounds(sides["one"], name)) for name in figures]
+    rows.append(["one statement each ÷ one node", *ratios])
+    head = [f"latency at {STANDBY_LOADS['arrivals']}, ms", "median", "99th percentile"]
+    return f"{_table(head, rows)}\n\n{service(result)}"
 
 
 def baskets(result: Result) -> str:

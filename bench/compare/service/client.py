@@ -1,6 +1,7 @@
 """A cheap HTTP client for the service's loads. It can send each write to the node that owns the pool."""
 
 import asyncio
+import random
 import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -117,8 +118,8 @@ class Played:
     seconds: float = 0.0
     cpu_s: float = 0.0
     retries: int = 0
-    slowest_s: float = 0.0
-    """The longest time until a valid answer, including retries."""
+    latencies_s: list[float] = field(default_factory=list)
+    """The time of each request until its valid answer, including retries."""
     rejected: int = 0
     """The baskets that a pool had no room for."""
     at_owner: int = 0
@@ -128,15 +129,33 @@ class Played:
     pools: list[bytes] = field(default_factory=list)
     """The bodies of the other answers about one pool."""
 
+    @property
+    def slowest_s(self) -> float:
+        return max(self.latencies_s, default=0.0)
+
+    def latency_ms(self, quantile: float) -> float:
+        return round(sorted(self.latencies_s)[int(quantile * len(self.latencies_s))] * 1e3, 2)
+
 
 class Client:
     """Each caller has a port of its own, in turn, and sends its next request as soon as it has an answer.
 
     A caller that follows the hints has a connection to every port. After a retryable error it sends the same request
     again, so no outcome stays unknown.
+
+    With ``arrivals_per_s``, the callers pause for random times, so that requests arrive at about that rate.
     """
 
-    def __init__(self, ports: Sequence[int], callers: int, owners: Owners, *, follows_hints: bool = False) -> None:
+    def __init__(
+        self,
+        ports: Sequence[int],
+        callers: int,
+        owners: Owners,
+        *,
+        follows_hints: bool = False,
+        arrivals_per_s: float = 0.0,
+    ) -> None:
+        self._arrivals_per_s = arrivals_per_s
         self._ports = ports
         self._callers = callers
         self._owners = owners
@@ -182,6 +201,11 @@ class Client:
         played: Played,
     ) -> None:
         for request in requests:
+            if self._arrivals_per_s:
+                pause_s = random.expovariate(self._arrivals_per_s / self._callers)
+                if time.perf_counter() + pause_s >= until_s:
+                    return
+                await asyncio.sleep(pause_s)
             port = home
             if self._follows_hints:
                 port = self._owners.port_of(request.pool, home)
@@ -190,7 +214,7 @@ class Client:
                 played.retries += 1
                 await asyncio.sleep(RETRY_AFTER_S)
             answered_s = time.perf_counter()
-            played.slowest_s = max(played.slowest_s, answered_s - sent_s)
+            played.latencies_s.append(answered_s - sent_s)
             if answered_s >= until_s:
                 return
 

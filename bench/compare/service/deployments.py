@@ -73,8 +73,10 @@ class Deployment(ABC):
         callers: int = SETUP_CALLERS,
         *,
         follows_hints: bool = False,
+        arrivals_per_s: float = 0.0,
     ) -> Played:
-        played = Client(self.ports, callers, self.owners, follows_hints=follows_hints).play(requests, seconds)
+        client = Client(self.ports, callers, self.owners, follows_hints=follows_hints, arrivals_per_s=arrivals_per_s)
+        played = client.play(requests, seconds)
         self.ledger.record(played.reservations)
         return played
 

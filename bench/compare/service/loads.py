@@ -14,7 +14,14 @@ WANTED_MAX = 10**6
 """Each read asks for a random number of units. The service would answer a repeated question from a cache."""
 LOADS = {"many": "many pools", "reads": "nine reads per write", "hot": "one hot pool"}
 """In the order of their measurement. The hot pool comes last, because the other pools are passivated meanwhile."""
-STANDBY_LOADS = {"many": LOADS["many"], "four": "four callers", "hot": LOADS["hot"]}
+ARRIVALS_PER_S = {"arrivals": 300}
+"""The loads whose requests arrive at random times. Their figure is the latency, and that of the others the rate."""
+STANDBY_LOADS = {
+    "arrivals": f"{ARRIVALS_PER_S['arrivals']} random arrivals a second",
+    "many": LOADS["many"],
+    "four": "four callers",
+    "hot": LOADS["hot"],
+}
 _POST = b"POST /rpc/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n%bContent-Length: %d\r\n\r\n%b"
 
 

@@ -15,7 +15,7 @@ from bench.compare.processes import Postgres, cpu_s_by_pid
 from bench.compare.service.client import Played
 from bench.compare.service.deployments import CompiledNodes, Deployment, GroupCommitService, Nodes, SqlService
 from bench.compare.service.distance import DELAYS_MS, Way, way_to
-from bench.compare.service.loads import LOADS, STANDBY_LOADS, callers_of, requests_of, reservation
+from bench.compare.service.loads import ARRIVALS_PER_S, LOADS, STANDBY_LOADS, callers_of, requests_of, reservation
 from bench.compare.service.sides import PROCESSES, SIDES
 from bench.compare.service.standby import Standby
 
@@ -149,13 +149,17 @@ class Measurement:
             note = own["settings"] or "default settings"
             if middle["at_owner"]:
                 note = f"{middle['at_owner']:.0%} at the owner"
-            print(f"    {load}, {side}: {middle['per_second']:,.0f}/s, CPU µs: {costs}; {note}", flush=True)
+            speed = f"{middle['per_second']:,.0f}/s, median {middle['median_ms']} ms, p99 {middle['p99_ms']} ms"
+            print(f"    {load}, {side}: {speed}, CPU µs: {costs}; {note}", flush=True)
         return {"sides": results}
 
     def _tune(self, side: str, load: str) -> dict[str, Any]:
         """The settings that are fastest under this load, and their trials. actorkit keeps its defaults."""
         candidates = SIDES[side].candidates
         trial_s = self._plan.trial_s
+        if load in ARRIVALS_PER_S:
+            # The rate is given, so the trials use a few callers, for whom the fastest setting has the least latency.
+            load = "four"
         if not candidates:
             return {"settings": {}}
         if not trial_s:
@@ -180,7 +184,8 @@ class Measurement:
         batch = SIDES[side].batch
         requests = requests_of(load, self._plan.pools, batch)
         callers = max(1, callers_of(load, self._plan.callers) // batch)
-        return self._sides[side].play(requests, seconds, callers, follows_hints=SIDES[side].follows_hints)
+        how = {"follows_hints": SIDES[side].follows_hints, "arrivals_per_s": ARRIVALS_PER_S.get(load, 0)}
+        return self._sides[side].play(requests, seconds, callers, **how)
 
     def _cpu_s(self, deployment: Deployment, way: Way) -> dict[str, float]:
         idle = [pid for each in self._deployments if each is not deployment for pid in each.pids]
@@ -209,6 +214,8 @@ class Measurement:
             "idle_percent": round(used_s["idle"] / played.seconds * 100, 1),
             "at_owner": round(played.at_owner / max(1, len(played.reservations)), 3),
             "retries": played.retries,
+            "median_ms": played.latency_ms(0.5),
+            "p99_ms": played.latency_ms(0.99),
             "slowest_s": round(played.slowest_s, 3),
         }
 
