@@ -37,7 +37,7 @@ class AlertTotals(Table, name="alert_totals", entity=AlertTill):
         self.cents += event.cents
 
 
-class AlertSales(KafkaSink, topic="alert_sales", events=[AlertSold]):
+class AlertSales(KafkaSink, name="alertsales", topic="alert_sales", events=[AlertSold]):
     pass
 
 

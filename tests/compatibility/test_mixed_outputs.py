@@ -26,7 +26,7 @@ class Pad(PersistentActor[Nothing, Noted]):
     def note(self, line: str) -> None:
         self.emit(Noted(line))
 
-class Lines(AtLeastOnce):
+class Lines(AtLeastOnce, name="lines"):
     lines = asyncio.Queue()
 
     @on(Noted)

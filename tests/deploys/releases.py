@@ -33,7 +33,7 @@ class RenamedMails(AtLeastOnce, name="drillmails", entities=[Wallet], everything
         await outside.serve(f"mail to {cause.entity}", event.note, 0.2)
 
 
-class DrillAudit(AtLeastOnce):
+class DrillAudit(AtLeastOnce, name="drillaudit"):
     @on(Noted)
     async def noted(self, event: Noted, cause: Cause) -> None:
         await outside.serve(f"{OPTIONAL} audit of {cause.entity}", event.note, 0.01)

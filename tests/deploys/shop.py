@@ -111,7 +111,7 @@ class DrillBalances(Table):
         self.cents += event.cents
 
 
-class DrillMails(AtLeastOnce, everything=True):
+class DrillMails(AtLeastOnce, name="drillmails", everything=True):
     @on(Booked)
     async def booked(self, event: Booked, cause: Cause) -> None:
         await outside.serve(f"mail to {cause.entity}", event.note, 0.3)

@@ -311,7 +311,7 @@ async def test_a_rejection_is_no_error_and_a_defect_is_one(spans, node):
 async def test_a_dead_lettered_event_has_a_failed_span_and_a_receiver_gets_the_trace(spans, node, tmp_path):
     seen = []
 
-    class OtelNotices(AtLeastOnce):
+    class OtelNotices(AtLeastOnce, name="otelnotices"):
         @on(OtelPaid)
         async def paid(self, event: OtelPaid, cause: Cause) -> None:
             seen.append((cause.trace_parent, dict(cause.context), current_span_name()))

@@ -71,7 +71,7 @@ class Kinds(Projection):
         await db.execute(sa.text(add), {"kind": int(cause.entity) % KINDS, "by": event.by})
 
 
-class Tells(AtLeastOnce, everything=True):
+class Tells(AtLeastOnce, name="tells", everything=True):
     def __init__(self, told: TextIO) -> None:
         self.told = told
 

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import DeclarationError
-from actorkit.projection import Projection, Projections, Table, key, on
+from actorkit.projection import AtLeastOnce, Projection, Projections, Table, key, on
 from actorkit.projection.database import admin, kept
 
 pytestmark = pytest.mark.thorough
@@ -49,7 +49,7 @@ class Books(Projection):
     credit = sa.Table("credit", sa.MetaData(), sa.Column("units", sa.Integer))
     debit = sa.Table("debit", sa.MetaData(), sa.Column("units", sa.Integer))
 
-    @on(Sold)
+    @on(Sold, SoldAsGift)
     async def sold(self, event: Sold, cause, db) -> None:
         for table in (self.credit, self.debit):
             await db.execute(sa.insert(table).values(units=event.units))
@@ -146,25 +146,24 @@ async def test_only_an_operator_empties_a_table_whose_events_retention_may_have_
                     assert await db.scalar(sa.text(f"SELECT sum(units) FROM {name}")) == 40
 
 
-@pytest.mark.parametrize(("projection", "warnings"), [(Books(), 1), (Totals, 0)])
-async def test_a_skipped_subclass_is_reported(tmp_path, projection, warnings):
-    async with ActorSystem("memory://", shards=2) as system:
-        with capture_logs() as logs:
-            await sell(system, f"sqlite:///{tmp_path}/reports.db", projection, 1)
-    found = [each["why"] for each in logs if each["event"] == "projection.skips_subclass"]
-    assert len(found) == warnings
-    assert all("SoldAsGift" in each for each in found)
-
-
-def test_a_table_that_skips_a_subclass_is_refused():
+def test_a_table_a_projection_or_a_sink_that_skips_a_subclass_is_refused():
     class Skipping(Table):
         id: str = key()
 
         @on(Sold)
         def sold(self, event: Sold) -> None: ...
 
-    with pytest.raises(DeclarationError, match="SoldAsGift"):
-        Projections("memory://", "sqlite:///unused.db", [Skipping])
+    class SkippingProjection(Projection):
+        @on(Sold)
+        async def sold(self, event: Sold, db) -> None: ...
+
+    class SkippingSink(AtLeastOnce, name="skipping"):
+        @on(Sold)
+        async def sold(self, event: Sold) -> None: ...
+
+    for each in (Skipping, SkippingProjection(), SkippingSink()):
+        with pytest.raises(DeclarationError, match="SoldAsGift"):
+            Projections("memory://", "sqlite:///unused.db", [each])
 
 
 @pytest.mark.usefixtures("quick_checks")

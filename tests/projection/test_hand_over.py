@@ -318,20 +318,3 @@ async def test_a_topic_with_a_busy_entity_gets_each_event_once_through_a_restart
             await sinks.caught_up(puts, deadline_s=PATIENCE_S)
         assert broker.count == 401
         assert broker.numbers() == {"busy": list(range(400)), "quiet": [0]}
-
-
-async def test_a_new_sink_names_the_one_that_it_may_have_replaced(system, database):
-    class Renamed(Mails): ...
-
-    class Second(Mails): ...
-
-    async def formers(*classes):
-        with capture_logs() as logs:
-            async with Projections(system, database, [each(taking(0)) for each in classes]):
-                pass
-        return [each["former"] for each in logs if each["event"] == "projection.maybe_renamed"]
-
-    assert await formers(Mails) == []
-    assert await formers(Mails, Second) == []
-    assert await formers(Renamed, Second) == ["handed_over"]
-    assert await formers(Renamed, Second) == []

@@ -24,7 +24,7 @@ from tests.support.waiting import PATIENCE_S, until
 pytestmark = [pytest.mark.slow, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 
-class Boxes(KafkaSink, topic="boxes", events=[Other]):
+class Boxes(KafkaSink, name="boxes", topic="boxes", events=[Other]):
     @on(Put)
     def put(self, event: Put) -> CloudEvent | None:
         return None if event.what == "private" else CloudEvent("com.example.put", {"n": event.number})

@@ -79,7 +79,7 @@ def test_only_a_projection_takes_lists():
 
     with pytest.raises(DeclarationError, match=r"Sink\.put has many=True"):
 
-        class Sink(AtLeastOnce):
+        class Sink(AtLeastOnce, name="sink"):
             @on(Put, many=True)
             async def put(self, events): ...
 

@@ -109,7 +109,7 @@ async def test_the_verifier_finds_whatever_is_wrong(tmp_path: Path, harm: str, w
         assert all(f"'version': {version}," in line for version, line in zip(wrong, found, strict=True))
 
 
-class Notices(AtLeastOnce):
+class Notices(AtLeastOnce, name="notices"):
     """Tells whoever listens, who may be away."""
 
     def __init__(self) -> None:

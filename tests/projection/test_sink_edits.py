@@ -105,7 +105,7 @@ class Tin(PersistentActor[Label, Labelled], name="edited.tin"):
 async def test_a_process_that_imports_only_some_entities_of_its_handler_keeps_the_others_events(sinks_url):
     delivered = []
 
-    class Labels(AtLeastOnce):
+    class Labels(AtLeastOnce, name="labels"):
         @on(Labelled)
         async def labelled(self, event: Labelled, cause: Cause) -> None:
             delivered.append(cause.entity)
@@ -216,10 +216,10 @@ async def skips_at_start(system, url, sink):
 
 
 async def test_a_new_sink_says_once_how_many_records_it_skips(system, sinks_url):
-    class Everything(Puts, everything=True):
+    class Everything(Puts, name="everything", everything=True):
         pass
 
-    class Later(Both):
+    class Later(Both, name="later"):
         pass
 
     assert await skips_at_start(system, sinks_url, Puts([])) == []

@@ -127,7 +127,7 @@ async def test_a_mask_that_would_be_ignored_fails_the_event(system, data):
 
 
 async def test_an_event_with_such_a_mask_is_refused_at_the_start(system, database):
-    class Charges(KafkaSink, topic="charges", events=[Charged]): ...
+    class Charges(KafkaSink, name="charges", topic="charges", events=[Charged]): ...
 
     with pytest.raises(DeclarationError, match=r"Charged\.number"):
         Projections(system, database, [Charges("unused")])

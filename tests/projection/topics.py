@@ -25,7 +25,7 @@ class Payment(pydantic.BaseModel):
         return len(self.card_number)
 
 
-class Payments(KafkaSink, topic="payments"):
+class Payments(KafkaSink, name="payments", topic="payments"):
     @on(Put)
     def put(self, event: Put) -> CloudEvent:
         return CloudEvent("com.example.paid", Payment(card_number=event.what))

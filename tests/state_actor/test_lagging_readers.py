@@ -73,7 +73,7 @@ async def test_a_wait_for_a_table_does_not_end_at_a_removed_state(tmp_path, monk
 
 
 async def test_a_sink_cannot_follow_deletions_that_a_new_state_removes(tmp_path):
-    class Farewells(AtLeastOnce, entities=[Counter]):
+    class Farewells(AtLeastOnce, name="farewells", entities=[Counter]):
         @on(Deleted)
         async def deleted(self, event: Deleted) -> None: ...
 

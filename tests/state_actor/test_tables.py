@@ -128,6 +128,6 @@ def test_whatever_needs_every_state_is_refused():
 
     with pytest.raises(DeclarationError, match="only a Table"):
 
-        class Sink(AtLeastOnce):
+        class Sink(AtLeastOnce, name="sink"):
             @on(Count)
             async def stored(self, state: Count) -> None: ...

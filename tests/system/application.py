@@ -455,7 +455,7 @@ class Statement(Projection, ordered=True):
         await db.execute(self.lines.insert().values(line))
 
 
-class Receipts(AtLeastOnce, everything=True):
+class Receipts(AtLeastOnce, name="receipts", everything=True):
     def __init__(self, outside: Any) -> None:
         self.outside = outside
 
@@ -465,4 +465,4 @@ class Receipts(AtLeastOnce, everything=True):
 
 
 class RenamedReceipts(Receipts, everything=True):
-    pass
+    """It lacks the name under which the position is stored."""

@@ -15,11 +15,10 @@ import sqlalchemy as sa
 import actorkit
 from actorkit import Rejected, Reply, Schedule, Transaction, atomically
 from actorkit._base.ids import shard_of
-from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown, Unavailable
+from actorkit.errors import ConfigurationError, DeclarationError, JournalError, OutcomeUnknown, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
 from actorkit.journal.archive import archive_journal
 from actorkit.projection import Projections
-from actorkit.projection.running import sink_start
 from actorkit.sharded.stored_state import StoredState
 from tests.http.servers import client_of, next_page, stream, with_aiohttp
 from tests.support.waiting import until
@@ -615,11 +614,10 @@ async def misdeploy_sink(model: Model, real: Deployment, mistake: str) -> None:
     await real.set_projections(running=False)
     await deposit.function(model, real, "ann", 10)
     if mistake == "renamed":
-        refused = Projections(real.node.system, real.reports.url, [app.RenamedReceipts(real.outside)])
+        with pytest.raises(DeclarationError, match="name="):
+            Projections(real.node.system, real.reports.url, [app.RenamedReceipts(real.outside)])
     else:
         refused = Projections(real.node.system, f"sqlite:///{real.new_path('lost')}", [app.Receipts(real.outside)])
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sink_start, "_FORMER_S", POLL_S)
         with pytest.raises(ConfigurationError, match="receipts"):
             await refused.__aenter__()
     await real.set_projections(running=True)

@@ -79,7 +79,7 @@ async def test_the_sum_is_exact_under_load_and_across_a_restart(url):
 async def test_handlers_see_the_id_and_a_rejected_transaction_shows_nothing(url):
     delivered, ledger = [], Ledger()
 
-    class Sink(AtLeastOnce, everything=True):
+    class Sink(AtLeastOnce, name="sink", everything=True):
         @on(Booked)
         async def booked(self, event: Booked, cause: Cause) -> None:
             delivered.append(cause.transaction)
@@ -312,7 +312,7 @@ async def test_a_view_can_show_half_of_a_transaction_but_nothing_uncommitted():
 
 
 async def test_messages_for_kafka_name_their_transaction(scribe):
-    class Bookings(KafkaSink, topic="bookings", events=[Booked]): ...
+    class Bookings(KafkaSink, name="bookings", topic="bookings", events=[Booked]): ...
 
     await scribe.book("a", 1)
     id = await scribe.commit(a=[-1], b=[1])

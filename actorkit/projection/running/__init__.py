@@ -5,7 +5,7 @@
 - ``projector``, ``ordered``: apply each event once, shard by shard or in causal order.
 - ``feed``: gives the tables that have caught up one read and one transaction.
 - ``sink``, ``calls``: deliver each event to another system, and hand a shard over without repeating one.
-- ``sink_start``: refuses a sink that was renamed, or has lost its position.
+- ``sink_start``: refuses a sink that has lost its position.
 - ``health``: decides whether a projection may continue. ``rollbacks``: shows an earlier version again.
 - ``letters``, ``token_letters``: dead letters. ``deletions``: removes what is left of deleted entities.
 - ``gauges``, ``spans``: metrics and tracing.
