@@ -19,6 +19,7 @@ import msgspec
 import sqlalchemy as sa
 from msgspec import UNSET
 
+from actorkit.errors import Unavailable
 from actorkit.projection import Cause, Projections, ProjectionStopped, Table, child_key, key, on
 from examples.capacity_service.domain import (
     Confirmed,
@@ -214,8 +215,9 @@ async def run(
                     await projections.caught_up(table)
                     await projections.problem(table)  # Waits for the retries of dead letters.
                 stopped.set()
-            for day in await export(projections, parquet):
-                say(f"Wrote {parquet}/day={day}")
+            with suppress(Unavailable):  # A table is not complete. If that lasts, it is reported below.
+                for day in await export(projections, parquet):
+                    say(f"Wrote {parquet}/day={day}")
             with suppress(TimeoutError):
                 async with asyncio.timeout(every_s):
                     await stopped.wait()

@@ -152,10 +152,10 @@ async def test_each_release_gets_the_rows_of_its_own_code(shop, system, url):
     assert await run(system, url, raised.Sales, SHOWN) == [(3,)]
 
 
-async def test_a_switch_drops_the_numbered_versions_before_the_one_that_it_replaces(shop, system, url):
+async def test_a_switch_drops_the_versions_before_the_one_that_it_replaces(shop, system, url):
     for rate in range(1, 6):
         assert await run(system, url, shop(("RATE = 1", f"RATE = {rate}")).Sales, SOLD) == [(rate,)]
-    assert await run(system, url, shop(("RATE = 1", "RATE = 5")).Sales, VERSIONS) == [(1,), (4,), (5,)]
+    assert await run(system, url, shop(("RATE = 1", "RATE = 5")).Sales, VERSIONS) == [(4,), (5,)]
 
 
 async def test_releases_that_start_together_get_a_version_each(shop, system, url):

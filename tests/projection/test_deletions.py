@@ -9,6 +9,7 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
 from actorkit._node.admin.projections import dead_letters, resolve_dead_letters
 from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
+from actorkit.projection.running.retirement import Retirement
 from actorkit.projection.tools import verifying
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import ask
@@ -60,7 +61,10 @@ async def run(system, url, declared, *queries):
 
 
 @pytest.mark.heavy_cases("postgresql")
-async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_past_the_deletion(system, url):
+async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_past_the_deletion(
+    system, url, monkeypatch
+):
+    monkeypatch.setattr(Retirement, "_needless", lambda *_: [])  # All three versions stay.
     ann, bob, eve, kim = (system.get(Notebook, id) for id in ("ann", "bob", "eve", "kim"))
     await bob.note("first")
     await bob.close(then="again")
@@ -189,31 +193,3 @@ async def test_a_sink_that_has_caught_up_warns_again_when_it_lags(tmp_path, monk
             async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()]):
                 await until(lambda: not shares_of_keep)
     assert [each["event"] for each in logs].count("projection.nears_retention") == 2
-
-
-async def test_a_sink_reports_events_that_retention_has_removed_before_they_were_delivered(tmp_path):
-    class Hook(AtLeastOnce, name="deletions_slips", everything=True):
-        @on(Jotted)
-        async def jotted(self, event: Jotted) -> None:
-            raise ConnectionError
-
-    clock, url, hook = MovableClock(), f"sqlite:///{tmp_path}/reports.db", Hook()
-    clock.skip(days=-3)
-    async with ActorSystem("memory://", shards=1, entities=[Slip], clock=clock) as system:
-        await system.get(Slip, "a").jot()
-        async with Projections(system, url, [hook]) as sinks:
-            await sinks.caught_up(hook)
-        await system.get(Slip, "a").close()
-        clock.skip(days=3)
-        await system.retention.sweep()
-        assert [each.sequence for each in await system.store.read_stream("deletions.slip/a", after=0, limit=9)] == [2]
-
-        async def are_both_reported():
-            levels = {each["log_level"] for each in logs if each["event"] == "projection.events_removed"}
-            return levels == {"warning", "error"}
-
-        with capture_logs() as logs:
-            async with Projections(system, url, [hook]) as sinks:
-                await until(are_both_reported)
-                await sinks.caught_up(hook)
-                assert await sinks.problem(hook, deadline_s=30) == ""

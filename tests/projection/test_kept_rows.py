@@ -157,7 +157,7 @@ async def test_a_new_version_takes_over_the_rows_whose_events_are_gone(shop, url
             await tables.caught_up(new)
             assert await ask(tables, ROWS) == rows
             assert await faults_of(shop, tables, new) == []
-    assert "projection.events_removed" not in [each["event"] for each in logs]
+    assert "projection.stopped" not in [each["event"] for each in logs]
 
 
 @pytest.mark.thorough
@@ -248,14 +248,15 @@ async def test_an_outage_of_the_journal_makes_no_dead_letter(shop, url, monkeypa
     await shop.bill("acme", 700, leaves=True)
     await run(shop.system, url, Revenue)
     await shop.remove_events_of("acme")
-    read_stream = shop.system.store.read_stream
-    errors = [JournalUnavailable("The database is down.")] * 3
+    read_starts = shop.system.store.read_starts
+    errors = [*[JournalUnavailable("The database is down.")] * 3, None]
 
-    async def failing(stream, **options):
-        if errors and stream == "kept.tenant/acme":
-            raise errors.pop()
-        return await read_stream(stream, **options)
+    async def failing(streams, **options):
+        # The first read looks for a loss, and the next ones for rows to take over.
+        if errors and (error := errors.pop()):
+            raise error
+        return await read_starts(streams, **options)
 
-    monkeypatch.setattr(shop.system.store, "read_stream", failing)
+    monkeypatch.setattr(shop.system.store, "read_starts", failing)
     assert await run(shop.system, url, Doubled, "SELECT * FROM revenue_2") == [("acme", 700)]
     assert not errors

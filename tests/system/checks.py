@@ -3,7 +3,8 @@
 import asyncio
 import json
 from collections import Counter
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from itertools import groupby
 from typing import Any
 
@@ -18,7 +19,7 @@ from actorkit._node.admin.messages import pending_calls, rejected_messages
 from actorkit._node.admin.replaying import Replayer
 from actorkit._node.admin.run_timeline import read_run
 from actorkit._node.admin.runs import count_runs
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import JournalUnavailable, Unavailable
 from actorkit.journal.archive import Cleanup
 from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
@@ -395,6 +396,59 @@ async def projections_stop_only_after_a_restore(model: Model, real: Deployment) 
     model.projections_may_stop = False
 
 
+@asynccontextmanager
+async def reading_whole_tables(model: Model, real: Deployment) -> AsyncIterator[None]:
+    """Queries every node's table and the SQL view without a pause. The block must change no entity."""
+    if not real.has_projections:
+        yield
+        return
+    await _caught_up(real, "points")
+    deposited = _deposited(model)
+    whole = [{id: release * cents for id, cents in deposited.items()} for release in (1, 2, 3)]
+    is_over = False
+
+    async def read_all() -> None:
+        for node in list(real.nodes):
+            async with node.reading:
+                if (projections := node.projections) is None:
+                    continue
+                async with projections.engine.connect() as db:
+                    assert dict((await db.execute(sa.text("SELECT shopper, points FROM points"))).all()) in whole
+                    # Each release has the columns of `Points`, so the shown version can always stand in.
+                    rows = await db.execute(sa.select(projections.table(node.outputs["points"])))
+                    assert dict(rows.all()) in whole
+                    with suppress(Unavailable):
+                        balances = projections.table(node.outputs["balances"])
+                        assert set(await db.scalars(sa.select(balances.c.shopper))) == model.living().keys()
+
+    async def keep_reading() -> None:
+        while not is_over:
+            await read_all()
+            await asyncio.sleep(0.005)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(keep_reading())
+        try:
+            yield
+            await tables_have_caught_up(real)
+        finally:
+            is_over = True
+
+
+async def tables_have_caught_up(real: Deployment) -> None:
+    for name in ("points", "balances", "picks"):
+        await _caught_up(real, name)
+
+
+def _deposited(model: Model) -> Counter[str]:
+    cents: Counter[str] = Counter()
+    for id, shopper in model.living().items():
+        for event in shopper.life:
+            if event.name == "Deposited":
+                cents[id] += event.cents
+    return cents
+
+
 async def _caught_up(real: Deployment, name: str) -> None:
     for node in real.nodes:
         assert node.projections is not None
@@ -484,12 +538,7 @@ async def edited_tables_have_the_rows_of_the_present_code(model: Model, real: De
     async with projections.engine.connect() as db:
         points = {row.shopper: row.points for row in await db.execute(sa.text("SELECT * FROM points"))}
         picks = {row.basket: row.picks for row in await db.execute(sa.text("SELECT * FROM picks"))}
-    expected: Counter[str] = Counter()
-    for id, shopper in model.living().items():
-        for event in shopper.life:
-            if event.name == "Deposited":
-                expected[id] += model.release * event.cents
-    assert points == dict(expected)
+    assert points == {id: model.release * cents for id, cents in _deposited(model).items()}
     for id in (picks.keys() | model.journal.basket_versions.keys()) - model.doubtful_baskets:
         # Each use of a basket is a pick and a deletion.
         assert picks.get(id, 0) == model.journal.basket_versions[id] // 2, id

@@ -82,14 +82,19 @@ class Node:
     receipts: Any
     statement: app.Statement | None
     projections: Projections | None = None
+    tables: Any = None
+    """The release whose tables the node runs, if that is another one."""
+    reading: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held by a query in the background, which ends before the projections close."""
     worker: Worker | None = None
     sockets: dict[str, Hold[int]] = field(default_factory=dict)
 
     @property
     def outputs(self) -> dict[str, Any]:
         """The projections, by name."""
-        tables = {"balances": self.release.Balances, "deposits": self.release.Deposits}
-        tables |= {"points": self.release.Points, "picks": self.release.Picks}
+        release = self.tables or self.release
+        tables = {"balances": release.Balances, "deposits": release.Deposits}
+        tables |= {"points": release.Points, "picks": release.Picks}
         ordered = {} if self.statement is None else {"statement": self.statement}
         return {**tables, "receipts": self.receipts, **ordered}
 
@@ -108,7 +113,8 @@ class Node:
     async def close_projections(self) -> None:
         projections, self.projections = self.projections, None
         if projections is not None:
-            await projections.__aexit__(None, None, None)
+            async with self.reading:
+                await projections.__aexit__(None, None, None)
 
     async def stop(self) -> None:
         await self.close_projections()
@@ -195,6 +201,9 @@ class Deployment:
         self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
         # A node would distrust a skip of the clock for some seconds, and keep replaced states until then.
         self._patches.setattr(latest_states, "_JUMP_US", math.inf)
+        # Readers meet tables that are being built, and no query runs during a rebuild.
+        self._patches.setattr("actorkit.projection.projections._BUILD_S", 0)
+        self._patches.setattr("actorkit.projection.tools.rebuilding._NOTICE_S", 0)
         self._patches.setattr(app, "OPEN_KIOSKS", [])
         await self.vault.start()
         async with self.books.begin() as db:
@@ -436,6 +445,13 @@ class Deployment:
         self.has_projections = running
         for node in self.nodes:
             await (self._open_projections(node) if running else node.close_projections())
+
+    async def deploy_tables(self, release: int) -> None:
+        """Gives one node after the other the tables of a release."""
+        for node in self.nodes:
+            await node.close_projections()
+            node.tables = _load(release)
+            await self._open_projections(node)
 
     async def _open_projections(self, node: Node) -> None:
         outputs = list(node.outputs.values())

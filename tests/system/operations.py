@@ -635,13 +635,26 @@ async def release(model: Model, real: Deployment, how: str) -> None:
     model.release = real.release = model.release + 1
     if model.release == 3:
         model.backup = None  # it may have runs of the workflow that is gone
-    for _ in list(real.nodes):
-        await real.add_node()
-        if how == "with a crash":
-            # The first new node dies while it builds its tables.
-            how = "at once"
-            await real.replace(real.nodes[-1].system)
-        await real.stop_oldest_node()
+    async with checks.reading_whole_tables(model, real):
+        for _ in list(real.nodes):
+            await real.add_node()
+            if how == "with a crash":
+                # The first new node dies while it builds its tables.
+                how = "at once"
+                await real.replace(real.nodes[-1].system)
+            await real.stop_oldest_node()
+
+
+@operation()
+async def roll_back_tables(model: Model, real: Deployment) -> None:
+    """The tables of another release are deployed, take a deposit, and are rolled back."""
+    if not real.has_projections:
+        return
+    async with checks.reading_whole_tables(model, real):
+        await real.deploy_tables(model.release % 2 + 1)
+    await deposit.function(model, real, "ann", 10)
+    async with checks.reading_whole_tables(model, real):
+        await real.deploy_tables(model.release)
 
 
 @operation(when=lambda model: model.journal.basket_versions)

@@ -132,6 +132,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.use_basket("basket-1"), op.release("with a crash"), op.use_basket("basket-1"), op.rebuild_picks(),
         op.close_account("ann"), op.deposit("ann", 300), op.release("at once"),
     ],
+    "a reader sees whole tables through an edit and its rollback": [
+        op.deposit("ann", 10), op.use_basket("basket-1"), op.roll_back_tables(), op.toggle_second_node(),
+        op.pass_time(31), op.retention(), op.release("at once"), op.roll_back_tables(),
+    ],
     "edited handlers meet a restore, which keeps the rows of deleted baskets": [
         op.use_basket("basket-1"), op.pass_time(31), op.retention(), op.back_up(), op.release("at once"),
         op.deposit("ann", 10), op.use_basket("basket-2"), op.restore(), op.use_basket("basket-1"),

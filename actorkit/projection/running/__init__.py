@@ -7,6 +7,8 @@
 - ``sink``, ``calls``: deliver each event to another system, and hand a shard over without repeating one.
 - ``sink_start``: refuses a sink that has lost its position.
 - ``health``: decides whether a projection may continue. ``rollbacks``: shows an earlier version again.
+- ``wholeness``: decides what queries may read. ``retirement``: drops old versions.
+- ``losses``: stops a reader before events that retention has removed.
 - ``letters``, ``token_letters``: dead letters. ``deletions``: removes what is left of deleted entities.
 - ``gauges``, ``spans``: metrics and tracing.
 """
