@@ -27,6 +27,9 @@ from actorkit.testing.requests import to
 from actorkit.testing.rolled_back import in_memory
 from actorkit.testing.systems import ActorSystems
 
+# With ``-X lazy_imports=all``, loading the module ``given`` would replace a lazy import of the function.
+globals()["given"] = given
+
 __all__ = [
     "ActorSystems",
     "Deaths",

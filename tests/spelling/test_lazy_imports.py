@@ -103,6 +103,14 @@ def test_a_program_that_imports_its_workflow_lazily_starts_again(write, run, opt
         assert run("lazy from shop import Locker", body, *options) == str(number)
 
 
+def test_no_module_hides_a_function_when_all_imports_are_lazy(run):
+    imports = "import actorkit.testing.given\nfrom actorkit import workflow\nfrom actorkit.testing import given"
+    assert (
+        run(imports, "actorkit.testing.given\nprint(callable(workflow), callable(given))", "-X", "lazy_imports=all")
+        == "True True"
+    )
+
+
 def test_the_start_imports_only_what_may_declare_something(write, run):
     write(
         pictures="raise SystemExit('slow to import')",
