@@ -69,6 +69,7 @@ class Whole(Struct):
     phases: Sequence[Draft | Open[int] | Closed[int] | tuple[int, ...] | str] = []
     pair: Pair[int] | Ledger[int] | None = None
     groups: tuple[str, frozenset[frozenset[int]]] | None = None
+    frozen: frozendict[str, frozendict[int, list[int]]] = frozendict()
 
 
 NUMBERS = st.lists(st.integers(-(2**40), 2**40), max_size=20)
@@ -87,6 +88,7 @@ WHOLES = st.builds(
     st.builds(Pair, st.text("ab"), NUMBERS)
     | st.fixed_dictionaries({"title": st.just("a")}, optional={"rows": NUMBERS}),
     st.tuples(st.text("ab"), st.frozensets(NUMBERS.map(frozenset), max_size=3)),
+    st.dictionaries(st.text("ab"), st.dictionaries(st.integers(0, 9), NUMBERS).map(frozendict)).map(frozendict),
 )
 
 
