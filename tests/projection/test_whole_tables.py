@@ -315,18 +315,18 @@ async def test_commits_of_other_types_cause_no_batch(url, monkeypatch):
     monkeypatch.setattr("actorkit.projection.running.projector._CHECK_S", 1e9)
     table = edited(1)
     rounds = []
-    rest = Projector._rest
+    idle = Projector._idle
 
     async def counting(self):
         rounds.append(sum(cursor.position for cursor in self._cursors.values()))
-        await rest(self)
+        await idle(self)
 
     async def position_after_two_rounds():
         count = len(rounds)
         await until(lambda: len(rounds) >= count + 2)
         return rounds[-1]
 
-    monkeypatch.setattr(Projector, "_rest", counting)
+    monkeypatch.setattr(Projector, "_idle", counting)
     async with ActorSystem("memory://", shards=1, entities=[Box, Pool]) as system:
         await system.served()
         async with Projections(system, url, [table]) as tables:
