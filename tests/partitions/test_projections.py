@@ -122,7 +122,10 @@ async def test_a_new_version_starts_during_an_outage_but_is_shown_only_when_whol
             await projections.caught_up(Totals)
         with outage(database, fault):
             async with Projections(system, url, [NewTotals]) as projections:
-                await projections.reached(NewTotals, live, deadline_s=60)
+                await until(lambda: total(projections, "totals_2"))
+                # Queries still read the old version, so no write can be confirmed.
+                with pytest.raises(TimeoutError):
+                    await projections.reached(NewTotals, live, deadline_s=0.2)
                 assert "Partition 1" in await projections.problem(NewTotals)
                 assert await total(projections, "totals") == 2
                 database.fault = ""

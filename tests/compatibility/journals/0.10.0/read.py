@@ -241,15 +241,10 @@ async def check_sink(system, store, directory):
 
 
 async def check_sink_records(system, store, directory):
-    """The journal lists the sinks. Their database has a hash of their code, and the names of the dropped ones."""
+    """The journal lists the sinks. Their database has the names of the dropped ones."""
     with pytest.raises(ConfigurationError, match="mailing"):
         async with Projections(system, f"sqlite:///{directory}/empty.db", [app.Mailing()]):
             pass
-    # This refusal takes seconds, in which a process that runs the former sink could show itself.
-    if store == "sqlite":
-        with pytest.raises(ConfigurationError, match="mailing"):
-            async with kit.sink_of(system, store, directory, app.RenamedMailing()):
-                pass
     sink = app.Dropped()
     async with kit.sink_of(system, store, directory, sink) as sinks:
         await sinks.caught_up(sink, deadline_s=kit.PATIENCE_S)
