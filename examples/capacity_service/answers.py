@@ -286,3 +286,4 @@ class AvailabilityAnswer(Struct, frozen=True):
     truncated: bool
     as_of: AsOf
     next: str | UnsetType = UNSET
+    incomplete: Annotated[bool, Meta(description="True if a pool that cannot be loaded may be missing.")] = False

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
+from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.requests import AvailabilityRequest, Body, parse_query
 from tests.capacity_service.service import Client, serving, settings
 
@@ -191,3 +192,19 @@ async def test_a_stream_shows_a_pool_close_and_open_and_a_hold_expire(service: C
         while stream.pools["p"]["version"] <= held.body["version"]:
             assert await stream.next() is not None
         assert stream.pools["p"]["remaining"] == 5
+
+
+async def test_a_pool_without_a_value_stops_no_search_and_no_stream_of_the_others(tmp_path: Path) -> None:
+    async with serving(settings(tmp_path)) as client, aiohttp.ClientSession() as session:
+        await client.pool("good", 5)
+        stream = await follow(session, client)
+        await stream.current()
+        client.node.system.view(Pool.availability)._values.fail("bad", 1)
+        await client.reserve("good", 2)
+        await stream.next()
+        assert stream.pools["good"]["remaining"] == 3
+        found = await client.post("availability", {})
+        assert [pool["pool_id"] for pool in found.body["pools"]] == ["good"]
+        assert found.body["incomplete"] is True
+        assert await client.pool_ids(pool_ids=["good"]) == ["good"]
+        assert (await client.post("availability", {"pool_ids": ["bad"]})).status == 500

@@ -299,7 +299,9 @@ async def test_a_poison_event_stops_its_own_stream_only_and_says_what_it_is(
             await system.get(Account, "bad").put(1)
     assert await system.get(Account, "good").put(1) == 1
     assert view.get("good") == (1, 1)
-    assert view.get("bad") is None
+    with pytest.raises(RecoveryFailed, match="'bad'"):
+        view.get("bad")
+    assert view.partial().items() == {"good": (1, 1)}
     assert system.ready is None
 
 

@@ -4,13 +4,14 @@ See the WHATWG's HTML standard, "Server-sent events". A client that reconnects r
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from actorkit import ActorSystem
-from actorkit.errors import Overloaded
+from actorkit.errors import Overloaded, RecoveryFailed
 from actorkit.readmodel import Change, Changes
 from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.entity import Pool
@@ -44,7 +45,11 @@ async def changes(request: web.Request, system: ActorSystem, headers: dict[str, 
     last_id = request.headers.get("Last-Event-ID") or request.query.get("cursor", "")
     known, _, position = last_id.rpartition("/")
     after = int(position) if known == origin and position.isdecimal() and len(position) < 19 else None
-    found = system.view(Pool.availability).changes(present=True, after=after, **wanted.question(ids_too=True))
+    view = system.view(Pool.availability)
+    # A view that has not loaded refuses the stream. One pool that cannot be loaded must not end it for all others.
+    with suppress(RecoveryFailed):
+        len(view)
+    found = view.partial().changes(present=True, after=after, **wanted.question(ids_too=True))
     response = web.StreamResponse(headers=_HEADERS | headers)
     streams.add(found)
     try:
