@@ -103,6 +103,17 @@ def test_a_program_that_imports_its_workflow_lazily_starts_again(write, run, opt
         assert run("lazy from shop import Locker", body, *options) == str(number)
 
 
+def test_the_start_imports_a_module_that_has_actorkit_only_from_another_one(write, run):
+    write(
+        kit="from actorkit import Rejected, Run, workflow\nclass ShopError(Rejected): ...",
+        flows="from kit import Run, workflow\n@workflow\nasync def ship(run: Run) -> None: ...",
+        errors="from kit import ShopError\nclass SoldOut(ShopError): ...",
+        reports="from kit import ShopError\nclass Report: ...",
+    )
+    body = 'print(*sorted({"errors", "flows", "reports"} & sys.modules.keys()))'
+    assert run("lazy import errors, flows, reports", body) == "errors flows"
+
+
 def test_no_module_hides_a_function_when_all_imports_are_lazy(run):
     imports = "import actorkit.testing.given\nfrom actorkit import workflow\nfrom actorkit.testing import given"
     assert (
@@ -264,7 +275,7 @@ TAXES = """
 import json, pathlib
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.projection import Table, key, on
-lazy import club.rounding
+lazy import club.money.rounding
 lazy import club.other
 
 RATES = frozendict(json.loads(pathlib.Path("rates.json").read_text()))
@@ -288,7 +299,7 @@ class Taxes(Table):
 
     @on(Billed)
     def billed(self, event: Billed) -> None:
-        self.tax = club.rounding.rounded(event.cents * RATES["standard"] / 100)
+        self.tax = club.money.rounding.rounded(event.cents * RATES["standard"] / 100)
         self.parts |= {"net": event.cents}
 """
 
@@ -302,8 +313,8 @@ def test_a_table_follows_a_frozendict_and_a_lazy_submodule(write, run, tmp_path)
             async with tables.engine.connect() as db:
                 print(*(await db.execute(sa.select(tables.table(Taxes)))).one()[1:])
     """
-    write(taxes=TAXES, club_in_init="", club_in_other="")
+    write(taxes=TAXES, club_in_init="", club_in_money_in_init="", club_in_other="")
     for percent, rounding, tax in [(91, "int", 100), (19, "int", 20), (19, "round", 21)]:
         (tmp_path / "rates.json").write_text(f'{{"standard": {percent}}}')
-        write(club_in_rounding=f"def rounded(cents):\n    return {rounding}(cents)")
+        write(club_in_money_in_rounding=f"def rounded(cents):\n    return {rounding}(cents)")
         assert run(imports, body) == f"{tax} {{'net': 110}}"

@@ -4,17 +4,20 @@ A node must know every entity, workflow, upcaster and rejection before it reads 
 modules stay lazy, because a program may rely on that: they may be slow to import, or need a package that is missing.
 """
 
+import ast
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import decode_source
+from itertools import chain
 from pathlib import Path
-from typing import Final
+from types import FunctionType
+from typing import Any, Final
 
 from actorkit.persistence.user_code.deferred import complete_declarations
-from actorkit.persistence.user_code.sources import HOMES, globals_of, is_own, top_of
+from actorkit.persistence.user_code.sources import HOMES, globals_of, is_own, top_of, variable
 from actorkit.persistence.user_code.statements import Outline
 from actorkit.persistence.user_code.used_code import absolute_name
 
@@ -35,8 +38,9 @@ def load_program(*homes: str) -> None:
 
 
 def _declaring(names: Iterable[str], homes: set[str], script: object) -> Iterator[str]:
-    """Yield the user's modules that import actorkit, among these modules and those that they import in turn."""
+    """Yield the user's modules that use actorkit, among these modules and those that they import in turn."""
     pending = list(names)
+    others: list[tuple[str, Outline, dict[str, Any]]] = []
     for name in pending:
         if name in _examined:
             continue
@@ -48,11 +52,20 @@ def _declaring(names: Iterable[str], homes: set[str], script: object) -> Iterato
         # Under its own name, the running script would run a second time.
         if spec is None or spec.origin in (None, script):
             continue
-        imported = _imported_by(spec)
-        if imported is None or "actorkit" in map(top_of, imported):
+        try:
+            outline = Outline(decode_source(Path(str(spec.origin)).read_bytes()))
+        except OSError, SyntaxError, ValueError:
+            yield name
+            continue
+        namespace = {"__package__": spec.parent}
+        imported = [".".join([absolute_name(module, namespace), *steps]) for module, steps in outline.imports]
+        if "actorkit" in map(top_of, imported):
             yield name
         else:
             pending += imported
+            others.append((name, outline, namespace))
+    # By now, the modules with their base classes and decorators have been imported.
+    yield from (name for name, outline, namespace in reversed(others) if _declares(outline, namespace))
 
 
 def _spec_of(name: str) -> ModuleSpec | None:
@@ -76,11 +89,19 @@ def _spec_of(name: str) -> ModuleSpec | None:
     return spec
 
 
-def _imported_by(spec: ModuleSpec) -> list[str] | None:
-    """Return the modules that a module may import outside of its functions, or ``None`` if it has no source."""
-    try:
-        outline = Outline(decode_source(Path(str(spec.origin)).read_bytes()))
-    except OSError, SyntaxError, ValueError:
-        return None
-    namespace = {"__package__": spec.parent}
-    return [".".join([absolute_name(module, namespace), *steps]) for module, steps in outline.imports]
+def _declares(outline: Outline, namespace: dict[str, Any]) -> bool:
+    """Return whether a base class or a decorator is actorkit's, or derived from it, but comes from another module."""
+    heads: list[ast.AST] = []
+    for node in outline.tree.body:
+        heads += [*getattr(node, "bases", ()), *getattr(node, "decorator_list", ())]
+    names = {node.id for head in heads for node in ast.walk(head) if isinstance(node, ast.Name)}
+    for module, name in chain.from_iterable(outline.imported.get(each, ()) for each in names):
+        value = variable(globals_of(sys.modules.get(absolute_name(module, namespace))), name, loads=False)
+        origins: Any = ()
+        if issubclass(type(value), type):
+            origins = value.__mro__
+        elif type(value) is FunctionType:
+            origins = (value,)
+        if any(top_of(str(each.__module__)) == "actorkit" for each in origins):
+            return True
+    return False
