@@ -15,7 +15,8 @@ from tests.docs.pages import PROJECT
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 PROGRAM = """
-import asyncio, sys
+import asyncio, msgspec, sys
+from collections import deque
 from datetime import date
 from decimal import Decimal
 from actorkit import *
@@ -49,6 +50,19 @@ class Cart(PersistentActor[Count, Put]):
         self.emit(Put(lines))
         return self.state.count
 
+@dataclass(frozen=True)
+class Visit:
+    minutes: int = 0
+
+class Visits(State):
+    last: deque[Visit] = msgspec.field(default_factory=deque)
+
+class Door(StateActor[Visits]):
+    @command
+    def visit(self) -> int:
+        self.state.last.append(Visit(5))
+        return len(self.state.last)
+
 TERMS = Terms(date(2027, 1, 1))
 
 @step
@@ -60,10 +74,23 @@ async def child(run: Run, lines: frozendict[str, Line]) -> int:
     return len(lines)
 
 @workflow
+async def listener(run: Run) -> None:
+    await run.wait(bool)
+
+@workflow
 async def fill(run: Run, lines: frozendict[str, Line]) -> list[int]:
     async def closure() -> int:
         return len(lines)
 
+    other = run.get(listener, "l")
+    await other.signal(1, about=SUBJECT, start=other.start())
+    await other.signal(2, about=SUBJECT)
+    nested = (1, frozendict(lines))
+
+    async def with_nested() -> int:
+        return len(nested)
+
+    await run.step("nested", with_nested, returns=int)
     counts = [await size(SUBJECT), await run.get(Cart, "run").put(lines, TERMS), await run.get(child, "c")(lines)]
     counts += [await run.step("about", closure, about=SUBJECT, returns=int)]
     counts += [await run.step("inputs", closure, returns=int)]
@@ -77,6 +104,7 @@ async def main():
         both = cart.put(LINES, TERMS), system.get(Cart, "b").put(LINES, TERMS)
         seen += await system.atomically(*both, idempotency_key="both")
         await run.start(LINES)
+        print("visits", await system.get(Door, "d").visit(), flush=True)
         if sys.argv[2] == "begin":
             await run.signal("early", about=SUBJECT)
             while not (await run.status()).waiting_for:
@@ -95,7 +123,7 @@ asyncio.run(main())
 IDENTITIES = """
 import importlib, json, pathlib, sys
 from actorkit import PersistentActor
-from actorkit.persistence.user_code.identity import identity_of_state
+from actorkit.persistence.user_code.identity import identity_of_handler, identity_of_state
 
 sys.path.insert(0, sys.argv[1])
 found = {}
@@ -108,6 +136,11 @@ for file in sorted(pathlib.Path(sys.argv[1], "programs").glob("[!_]*")):
         declared.handlers["record"].signature.digest(("tea", 3)).hex(),
         identity_of_state(declared.state).digest.hex(),
         cls.summary.code.digest.hex(),
+        # A table's version depends on the same hash of its handlers.
+        [
+            identity_of_handler(declared.state, event, event, [apply]).digest.hex()
+            for event, apply in declared.state.appliers.items()
+        ],
     ]
 print(json.dumps(found))
 """
@@ -128,9 +161,11 @@ async def test_keys_schemas_and_open_runs_continue(released, tmp_path):
         await stop_old(after)
     async with old(released, PROGRAM, url, "repeat") as rolled_back:
         assert b"seen [2, 4, 2]" in rolled_back.said, rolled_back.said.decode()
+        assert b"visits 3" in rolled_back.said, rolled_back.said.decode()
         await stop_old(rolled_back)
-    async with old(PROJECT, PROGRAM.replace("note: str", "remark: str"), url, "repeat") as renamed:
-        assert b"EventMismatch" in renamed.said, renamed.said.decode()
+    for field in ("note", "minutes"):
+        async with old(PROJECT, PROGRAM.replace(f"{field}: ", "renamed: "), url, "repeat") as renamed:
+            assert b"EventMismatch" in renamed.said, renamed.said.decode()
 
 
 def test_the_older_spelling_keeps_its_schemas_digests_and_identities(released):

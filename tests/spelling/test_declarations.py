@@ -1,7 +1,7 @@
 """Aliases, generic bases, sentinels and deferred annotations in the declarations of a program."""
 
 import asyncio
-from collections import deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
@@ -54,6 +54,9 @@ type Json = int | list[Json]
 type Tree = Maybe[Branch]
 type Answer = Reply[int] | None
 type Shelved = Copies
+type Row[*Ts] = tuple[*Ts]
+type Numbers = list[int]
+type Quoted = list["Branch"]
 
 
 class Lent(Event): ...
@@ -363,3 +366,77 @@ def test_a_stored_type_that_only_type_checkers_import_is_refused_at_once():
 
         @step
         async def find(pattern: Pattern[str]) -> None: ...
+
+
+def test_an_alias_spreads_its_arguments_and_stands_for_the_values_of_a_defaultdict():
+    assert without_aliases(Row[int, str]) == tuple[int, str]
+    encoding = Encoding(defaultdict[str, Numbers], "", is_state=True)
+    assert encoding.decode(b"\x80")["new"] == []
+
+
+def test_quotes_in_an_alias_are_refused_with_advice():
+    with pytest.raises(DeclarationError, match="remove the quotes"):
+        Encoding(Quoted, "")
+
+
+def test_applies_takes_an_alias_of_one_event_and_explains_a_union():
+    assert applies(Same[Lent])(lambda state, event: None).applies_event is Lent
+    with pytest.raises(DeclarationError, match="has a union"):
+        applies(Ending)(lambda state, event: None)
+
+
+@thorough
+def test_a_sentinel_stands_beside_a_model_and_self_names_a_type_for_type_checkers():
+    pydantic = pytest.importorskip("pydantic")
+
+    class Address(pydantic.BaseModel):
+        town: str
+
+    class Nothing(State): ...
+
+    class Reader(StateActor[Nothing]):
+        @command
+        def move(self: Pattern, address: Address | MISSING = MISSING) -> str:
+            return repr(address)
+
+    signature = Reader.entity_type.handlers["move"].signature
+    move = signature.taking_bound(lambda address: address)
+    for passed, expected in [((), MISSING), ((Address(town="Ulm"),), Address(town="Ulm"))]:
+        assert move(*signature.decode(signature.encode_sent(signature.bind(passed, {})))) == expected
+
+
+def shelf(container, field):
+    line = msgspec.defstruct("Line", [(field, int, 0)])
+    return schema_of(msgspec.defstruct("Shelf", [("lines", container(line))]))
+
+
+@pytest.mark.parametrize(
+    "container",
+    [
+        lambda line: deque[line],
+        lambda line: Maybe[deque[line]],
+        lambda line: dict[str, deque[line]],
+        lambda line: OrderedDict[str, line],
+        lambda line: defaultdict[str, deque[line]],
+        lambda line: Counter[line],
+    ],
+)
+def test_a_renamed_field_inside_a_container_of_a_state_is_incompatible(container):
+    stored = encode_schema(shelf(container, "cents"))
+    assert incompatibilities(shelf(container, "cents"), stored) == []
+    assert "lines.amount" in [each.field for each in incompatibilities(shelf(container, "amount"), stored)]
+
+
+@dataclass
+class Thread[T]:
+    value: T
+    replies: deque[Thread[T]]
+
+
+def test_a_container_may_hold_its_own_record_and_a_counter_may_become_a_defaultdict():
+    def schema(declared):
+        return schema_of(msgspec.defstruct("Forum", [("value", declared)]))
+
+    assert incompatibilities(schema(Thread[int]), encode_schema(schema(Thread[int]))) == []
+    assert incompatibilities(schema(Thread[int]), encode_schema(schema(Thread[str]))) != []
+    assert incompatibilities(schema(defaultdict[str, int]), encode_schema(schema(Counter[str]))) == []

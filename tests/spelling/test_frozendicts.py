@@ -25,6 +25,7 @@ from actorkit import (
     command,
     published,
     query,
+    upcasts,
     workflow,
 )
 from actorkit._base.serialization.comparison import find_difference
@@ -32,7 +33,11 @@ from actorkit._base.serialization.encoding import Encoding
 from actorkit._base.serialization.schemas import encode_schema, incompatibilities, schema_of
 from actorkit._base.serialization.values import canonical
 from actorkit.errors import DeclarationError
+from actorkit.persistence.extension.stream_starts import EntityCodec
 from actorkit.testing import given
+from actorkit.workflow.function.step_inputs import Matcher, inputs_of
+from actorkit.workflow.function.variables import Memory
+from actorkit.workflow.model.outcomes import StepOutcome
 from tests.support.waiting import PATIENCE_S, until
 
 thorough = pytest.mark.thorough
@@ -215,3 +220,27 @@ def test_pydantic_checks_and_stores_it():
     assert checked.store(frozendict(a=1))[1] == frozendict(a=1)
     with pytest.raises(TypeError, match="greater than 0"):
         checked.store(frozendict(a=0))
+
+
+@pytest.mark.parametrize("captured", [lambda rates: rates, lambda rates: [Labelled(rates)]])
+def test_a_replay_compares_one_that_a_closure_has_captured(captured):
+    def difference(first, again):
+        stored = inputs_of(Memory(None), [captured(first)]).request
+        outcome = StepOutcome("charge", 1, b"digest", 0, request=stored)
+        return Matcher().difference(outcome, inputs_of(Memory(None), [captured(again)]), None)
+
+    assert difference(frozendict(tea="7", fig="19"), frozendict(fig="19", tea="7")) is None
+    assert "other arguments" in difference(frozendict(tea="7", fig="19"), frozendict(tea="19", fig="7"))
+
+
+def test_an_upcaster_may_return_one():
+    class Moved(Event, version=2):
+        times: frozendict[str, datetime]
+
+    @upcasts(Moved, version=1)
+    def add_names(fields):
+        return frozendict(times=frozendict(start=fields["start"]))
+
+    stored, _ = Encoding(dict[str, datetime], "").store({"start": NINE})
+    moved = EntityCodec([Moved]).decode(Moved.event_name, 1, stored)
+    assert moved.times["start"].tzinfo == NINE.tzinfo

@@ -30,9 +30,13 @@ def is_alias(declared: Any) -> bool:
 def alias_value(alias: Any) -> Any:
     """Return the right side of an alias's ``type`` statement, with the alias's arguments filled in."""
     origin = get_origin(alias) or alias
-    scope = dict(zip(origin.__type_params__, get_args(alias), strict=False))
     if origin.__value__ is None:
         return NoneType
+    parameters = origin.__type_params__
+    given = get_args(alias)
+    if given and parameters == getattr(origin.__value__, "__parameters__", ()):
+        return origin.__value__[given]  # This also spreads the arguments for a ``*Ts``.
+    scope = dict(zip(parameters, given, strict=False))
     return substituted(origin.__value__, scope)
 
 
@@ -173,6 +177,8 @@ def explained(error: BaseException) -> str:
             "a type alias contains itself. Put a record into the cycle, such as a dataclass with a field of the "
             "alias's type. For any JSON value, declare Any."
         )
+    if re.fullmatch(r"Type '('|ForwardRef).*' is not supported", str(error)):
+        return f"{error}. A `type` statement may name a later class, so remove the quotes in it."
     if re.fullmatch(r"Type '\w+' is not supported", str(error)):
         return (
             f"{error}. If that is a sentinel, it can only be the default of a parameter. Elsewhere, use None, an enum "
@@ -211,8 +217,8 @@ def _annotations(function: Any, without: Collection[str]) -> dict[str, Any]:
     """
     annotate = getattr(function, "__annotate__", None)
     hidden: set[str] = set()
-    # Most methods have nothing else to leave out, and making the texts takes time.
-    if type(annotate) is FunctionType and {*without} - {"self"}:
+    # Most methods do not annotate ``self``, and making the texts takes time.
+    if type(annotate) is FunctionType and any(name in annotate.__code__.co_consts for name in without):
         texts = _texts(function)
         names = {name for each in without for name in _VARIABLE.findall(texts.get(each, ""))}
         hidden = {name for name in names if _is_unavailable(name, annotate)}
