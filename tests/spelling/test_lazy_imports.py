@@ -318,3 +318,25 @@ def test_a_table_follows_a_frozendict_and_a_lazy_submodule(write, run, tmp_path)
         (tmp_path / "rates.json").write_text(f'{{"standard": {percent}}}')
         write(club_in_money_in_rounding=f"def rounded(cents):\n    return {rounding}(cents)")
         assert run(imports, body) == f"{tax} {{'net': 110}}"
+
+
+def test_a_worker_process_finds_its_lazily_imported_steps(write, run):
+    write(
+        farm_in_init="lazy from .steps import grow",
+        farm_in_steps="""
+            from actorkit import Run, Workers, step, workflow
+
+            @step(on=Workers("field"))
+            def grow(days: int) -> int:
+                return 2 * days
+
+            @workflow
+            async def season(run: Run) -> int:
+                return await grow(3)
+        """,
+    )
+    body = """
+        async with Worker(system, {"field": 1}, modules=["farm"]):
+            print(await system.get(season, "s")())
+    """
+    assert run("from actorkit import Worker\nfrom farm.steps import season", body) == "6"
