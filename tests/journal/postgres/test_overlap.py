@@ -1,16 +1,16 @@
 """Commits of different shards run side by side, on connections that are ready for them."""
 
 import asyncio
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from actorkit.errors import AppendUncertain
+from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.contract.kit import some_append, take_shards
-from tests.journal.postgres.kit import asking, opened, until_waiting
+from tests.journal.postgres.kit import asking, journal_at, opened, until_waiting
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until
 
@@ -126,3 +126,35 @@ async def test_the_connections_for_overlapping_are_bounded_and_closed_when_idle(
         await until(lambda: journal.has_room_for(connections_max, 0))
         assert len(pool._since_s) == connections_max
         await until(lambda: len(pool._since_s) == 1)
+
+
+@asynccontextmanager
+async def journal_of_a_role(postgres, limit):
+    role = postgres.new_schema()
+    async with asking(postgres, role) as admin:
+        await admin.execute(f"CREATE ROLE {role} LOGIN CONNECTION LIMIT {limit}")
+        await admin.execute(f"CREATE SCHEMA {role} AUTHORIZATION {role}")
+        async with journal_at(postgres.url.replace("user=postgres", f"user={role}"), role) as journal:
+            await take_shards(journal, [0])
+            await journal.append(to(0, 0))
+            yield journal, role, admin
+
+
+async def test_no_connection_is_opened_for_overlapping_if_few_are_left(postgres):
+    async with journal_of_a_role(postgres, 8) as (journal, _, _):
+        pool = journal._database.pool
+        await until(lambda: not journal.has_room_for(4, 0) and pool._scarce_until_s)
+        assert not journal.has_room_for(1, 0)
+        assert len(pool._since_s) <= 2
+
+
+async def test_the_connections_for_overlapping_make_room_once_the_server_refuses_one(postgres):
+    async with journal_of_a_role(postgres, 50) as (journal, role, admin):
+        await until(lambda: journal.has_room_for(4, 0))
+        await admin.execute(f"ALTER ROLE {role} CONNECTION LIMIT 4")
+        with pytest.raises(JournalUnavailable):
+            await journal.find()
+        assert not journal.has_room_for(1, 0)
+        await journal._database.pool.finish_closes()
+        await until(lambda: admin.fetchval("SELECT count(*) < 3 FROM pg_stat_activity WHERE usename = $1", role))
+        await journal.find()
