@@ -249,12 +249,11 @@ async def test_an_outage_of_the_journal_makes_no_dead_letter(shop, url, monkeypa
     await run(shop.system, url, Revenue)
     await shop.remove_events_of("acme")
     read_starts = shop.system.store.read_starts
-    errors = [*[JournalUnavailable("The database is down.")] * 3, None]
+    errors = [JournalUnavailable("The database is down.")] * 3
 
     async def failing(streams, **options):
-        # The first read looks for a loss, and the next ones for rows to take over.
-        if errors and (error := errors.pop()):
-            raise error
+        if errors:
+            raise errors.pop()
         return await read_starts(streams, **options)
 
     monkeypatch.setattr(shop.system.store, "read_starts", failing)

@@ -183,6 +183,18 @@ async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove)
 
 
 @on_sqlite
+async def test_a_removal_without_a_note_stops_a_reader_too(system, url, remove):
+    """Release 0.10.0 writes no notes, and a copy of the journal has none."""
+    await run(system, url, Mails())
+    await system.get(Order, "a").sell(9)
+    await remove("a")
+    assert await system.store.delete_snapshots("actorkit.removed") == 1
+    await system.get(Order, "b").view()
+    await remove("b")
+    await stops_until_accepted(system, url, Mails(), "mails")
+
+
+@on_sqlite
 async def test_a_dead_letter_whose_event_is_removed_stops_the_sink(system, url, remove):
     for id in "ab":
         await system.get(Order, id).sell(-1)
@@ -209,16 +221,19 @@ async def test_a_table_that_deletes_its_rows_misses_nothing(system, url, remove)
 
 
 @on_sqlite
-@pytest.mark.parametrize("what", ["read before", "of another type"])
+@pytest.mark.parametrize("what", ["read before", "of another type", "unhandled", "read before, beside another type"])
 async def test_a_sink_passes_removed_events_that_it_does_not_need(system, url, remove, what):
     mails = Mails()
     await system.get(Order, "a").sell(1)
     await run(system, url, mails)
-    if what == "read before":
-        await remove("a")
-    else:
+    if "another type" in what:
         await system.get(Draft, "d").discard()
+    if what == "unhandled":
+        await system.get(Order, "a").view()
+    if what == "of another type":
         await remove()
+    else:
+        await remove("a")
     await system.get(Order, "b").sell(2)
     await run(system, url, mails)
     assert mails.sent == [1, 2]

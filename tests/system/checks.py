@@ -772,7 +772,7 @@ def no_table_grows(before: dict[str, int], after: dict[str, int], *, deleted_ent
     The exception is the record of a deletion, which stays so that the versions of a reused id keep counting.
     """
     allowed = {**dict.fromkeys(_DELETION_TABLES, deleted_entities), "gap": SHARDS * _UNPACKED_GAPS_MAX}
-    # One shopper takes part in all lives. Its snapshots come on top of each shard's view checkpoint.
-    allowed["snapshot"] = PersistenceSettings().snapshots_keep
+    # One shopper takes part in all lives. Its snapshots come on top of each shard's checkpoint and note of removals.
+    allowed["snapshot"] = PersistenceSettings().snapshots_keep + SHARDS
     grown = {table: rows - before.get(table, 0) for table, rows in after.items()}
     assert {table: rows for table, rows in grown.items() if rows > SHARDS + allowed.get(table, 0)} == {}

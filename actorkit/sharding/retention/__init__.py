@@ -2,5 +2,6 @@
 
 Start reading at ``retention``, which has the background tasks. They remove the records that ``trimming`` selects.
 ``sweeper`` has their base class, and ``latest_states`` the task for a ``StateActor``.
+``removed_events`` tells projections what is gone.
 This package knows no workflows: ``workflow.cleanup.expiry`` supplies the sweeper for runs, and reads their states.
 """

@@ -8,6 +8,7 @@ A note is a row in the table of snapshots, which a copy of the journal leaves ou
 also says which deletions it covers. Of any other deletion, a reader can only ask whether earlier events are gone.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 from itertools import count
 from typing import Final, NamedTuple
@@ -32,6 +33,13 @@ class RemovedEvents(msgspec.Struct):
     """The note covers the deletions at the positions from ``first`` to ``last``."""
 
 
+class Selected(NamedTuple):
+    """Events that are about to be removed, and the deletion that has made them obsolete."""
+
+    events: Sequence[Recorded]
+    deletion: Recorded
+
+
 class Trimmed(NamedTuple):
     """A deletion that has lost events since its entity's previous deletion."""
 
@@ -45,16 +53,24 @@ async def read_removed(store: Store, type: str, shard: int) -> RemovedEvents:
     return RemovedEvents()
 
 
-async def note_removal(store: Store, events: Sequence[Recorded], deletions: Sequence[Recorded]) -> None:
-    """Note events of one type and shard that are about to be removed, because of these deletions."""
-    deletion = deletions[0]
+async def note_removals(store: Store, selected: Sequence[Selected]) -> None:
+    """Note the events of entities of one type."""
+    by_shard: dict[int, list[Selected]] = defaultdict(list)
+    for each in selected:
+        by_shard[each.deletion.shard].append(each)
+    for some in by_shard.values():
+        await _note(store, some)
+
+
+async def _note(store: Store, selected: Sequence[Selected]) -> None:
+    deletion = selected[0].deletion
     type = deletion.stream.partition("/")[0]
     note = await read_removed(store, type, deletion.shard)
-    for event in events:
-        note.positions[event.type] = max(event.position, note.positions.get(event.type, 0))
-    positions = [each.position for each in deletions]
-    note.first = min(note.first or deletion.position, *positions)
-    note.last = max(note.last, *positions)
+    for each in selected:
+        for event in each.events:
+            note.positions[event.type] = max(event.position, note.positions.get(event.type, 0))
+        note.first = min(note.first or each.deletion.position, each.deletion.position)
+        note.last = max(note.last, each.deletion.position)
     # A store keeps the highest sequence, so a late write of the shard's former owner cannot take the note back.
     row = StoredSnapshot(_row_name(store, type, deletion.shard), note.last, 0, msgspec.msgpack.encode(note))
     await store.save_snapshot(row, keep=1)

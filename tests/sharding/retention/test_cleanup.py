@@ -97,7 +97,8 @@ async def test_no_table_grows_when_nothing_lives(database):
         assert await faults_of(system.store) == []
     assert sizes[0] == sizes[1] == sizes[2]
     left = {name: sizes[2][name] for name in ("record", "stream", "origin", "gap", "snapshot", "run")}
-    assert left == {"record": 1, "stream": 1, "origin": 1, "gap": 2, "snapshot": 0, "run": 0}
+    # The snapshot is the shard's note of removed events.
+    assert left == {"record": 1, "stream": 1, "origin": 1, "gap": 2, "snapshot": 1, "run": 0}
 
 
 @pytest.mark.verifies("P21")
