@@ -25,7 +25,6 @@ from actorkit.journal.postgres.packing import PackedRecords
 from actorkit.journal.records import Append, NewEvent
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
-lazy from tests.costs.catalogue import Catalogue
 
 
 class Added(Event):
@@ -119,6 +118,9 @@ async def keyed_records(system: ActorSystem, number: int) -> None:
 
 
 async def state_query(system: ActorSystem, number: int) -> None:
+    # A start would carry out a lazy import, and every scenario would then count this type's sweeps.
+    from tests.costs.catalogue import Catalogue  # noqa: PLC0415
+
     catalogue = system.get(Catalogue, "one")
     if number == 0:
         await catalogue.fill()
