@@ -7,6 +7,7 @@ Python evaluates an annotation only when it is read. Reading one may therefore r
 import re
 from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from types import FunctionType, LazyImportType, NoneType, SimpleNamespace
 from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -215,10 +216,13 @@ def _annotations(function: Any, without: Collection[str]) -> dict[str, Any]:
     Python compiles all of them into one function, ``__annotate__``. So that function runs with stand-ins for the
     missing and the lazily imported names that only the unwanted annotations have.
     """
+    # Most methods have nothing else to leave out, and making the texts takes time.
+    if {*without} <= {"self"}:
+        with suppress(NameError):
+            return {name: each for name, each in get_annotations(function).items() if name not in without}
     annotate = getattr(function, "__annotate__", None)
     hidden: set[str] = set()
-    # Most methods do not annotate ``self``, and making the texts takes time.
-    if type(annotate) is FunctionType and any(name in annotate.__code__.co_consts for name in without):
+    if type(annotate) is FunctionType:
         texts = _texts(function)
         names = {name for each in without for name in _VARIABLE.findall(texts.get(each, ""))}
         hidden = {name for name in names if _is_unavailable(name, annotate)}
