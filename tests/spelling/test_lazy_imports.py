@@ -340,3 +340,17 @@ def test_a_worker_process_finds_its_lazily_imported_steps(write, run):
             print(await system.get(season, "s")())
     """
     assert run("from actorkit import Worker\nfrom farm.steps import season", body) == "6"
+
+
+def test_a_module_with_only_tables_stays_lazy_and_one_with_a_rejection_does_not(write, run):
+    write(
+        reports="""
+            from actorkit import ActorSystem
+            from actorkit.errors import Unavailable
+            from actorkit.projection import Projection
+            class Sales(Projection): ...
+        """,
+        refusals="from actorkit.errors import Rejected\nclass SoldOut(Rejected): ...",
+    )
+    imports = "import actorkit.projection.projection\nlazy import refusals, reports"
+    assert run(imports, 'print(*{"refusals", "reports"} & sys.modules.keys())').split() == ["refusals"]

@@ -16,12 +16,15 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
 
+from actorkit.errors import Rejected
 from actorkit.persistence.user_code.deferred import complete_declarations
 from actorkit.persistence.user_code.sources import HOMES, globals_of, is_own, top_of, variable
 from actorkit.persistence.user_code.statements import Outline
 from actorkit.persistence.user_code.used_code import absolute_name
 
 _examined: Final[set[str]] = set()
+_USED_ONLY: Final = ("ActorSystem", "Client", "errors", "http", "projection")
+"""Importing these parts of actorkit declares nothing that a node must know. A rejection shows by its base class."""
 
 
 def load_program(*homes: str) -> None:
@@ -59,13 +62,18 @@ def _declaring(names: Iterable[str], homes: set[str], script: object) -> Iterato
             continue
         namespace = {"__package__": spec.parent}
         imported = [".".join([absolute_name(module, namespace), *steps]) for module, steps in outline.imports]
-        if "actorkit" in map(top_of, imported):
+        if any(map(_may_declare, imported)):
             yield name
         else:
             pending += imported
             others.append((name, outline, namespace))
     # By now, the modules with their base classes and decorators have been imported.
     yield from (name for name, outline, namespace in reversed(others) if _declares(outline, namespace))
+
+
+def _may_declare(name: str) -> bool:
+    top, _, rest = name.partition(".")
+    return top == "actorkit" and top_of(rest) not in _USED_ONLY
 
 
 def _spec_of(name: str) -> ModuleSpec | None:
@@ -102,6 +110,6 @@ def _declares(outline: Outline, namespace: dict[str, Any]) -> bool:
             origins = value.__mro__
         elif type(value) is FunctionType:
             origins = (value,)
-        if any(top_of(str(each.__module__)) == "actorkit" for each in origins):
+        if any(each is Rejected or _may_declare(str(each.__module__)) for each in origins):
             return True
     return False
