@@ -74,7 +74,7 @@ def guard(engine: sa.Engine, tables: Collection[sa.Table], wholeness: Wholeness)
     def check(db: sa.Connection, statement: object, *_: object) -> None:
         if wholeness.why_not and isinstance(statement, sa.SelectBase) and RUNNING not in db.get_execution_options():
             for each in visitors.iterate(statement):
-                if type(each) is sa.Table and each.name in names:
+                if isinstance(each, sa.Table) and not isinstance(each, QueriedTable) and each.name in names:
                     raise unavailable(each.name, wholeness)
 
     event.listen(engine, "before_execute", check)

@@ -195,6 +195,30 @@ async def test_a_removal_without_a_note_stops_a_reader_too(system, url, remove):
 
 
 @on_sqlite
+async def test_a_loss_counts_after_keep_deleted_was_taken_off(system, url, remove, monkeypatch):
+    await system.get(Order, "a").sell(9)
+    await run(system, url, lines())
+    await run(system, url, Mails())
+    await system.get(Order, "a").sell(1)
+    await remove("a")
+    monkeypatch.setattr(Order, "__keep__", None)
+    await stops_until_accepted(system, url, Mails(), "mails")
+    for version in (2, 3):
+        await stops_until_accepted(system, url, lines(version), "lines", version)
+    assert await run(system, url, lines(3), "SELECT sum(units) FROM line_1") == [(9,)]
+
+
+@on_sqlite
+async def test_an_upgrade_does_not_stop_for_events_that_were_read(system, url, remove):
+    """Release 0.10.0 writes neither marks nor notes."""
+    await system.get(Order, "a").sell(9)
+    await run(system, url, lines(), "UPDATE actorkit_projection SET events = replace(events, '!built', 'other')")
+    await remove("a")
+    await system.store.delete_snapshots("actorkit.removed")
+    assert await run(system, url, lines(), UNITS) == [(9,)]
+
+
+@on_sqlite
 async def test_a_dead_letter_whose_event_is_removed_stops_the_sink(system, url, remove):
     for id in "ab":
         await system.get(Order, id).sell(-1)

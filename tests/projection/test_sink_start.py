@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 from click.testing import CliRunner
+from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
 from actorkit.cli.main import main
@@ -115,7 +116,29 @@ async def test_a_sink_that_was_dropped_starts_afresh(system, url):
 @pytest.mark.thorough
 async def test_another_sink_starts_beside_one_that_was_removed(system, url):
     await leave_pending(system, url)
-    assert await run(system, url, Audit(), 3) == [30]
+    with capture_logs() as logs:
+        assert await run(system, url, Audit(), 3) == [30]
+        await run(system, url, Audit())
+    (warning,) = [each for each in logs if each["event"] == "projection.left_behind"]
+    assert warning["projection"] == "mails"
+    assert warning["records"] == 1
+    assert 'name="mails"' in warning["why"]
+    assert await run(system, url, Mails()) == [2, 3]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("former", ["caught up", "runs too", "has a dead letter"])
+async def test_only_a_sink_with_work_that_this_process_leaves_is_reported(system, url, former):
+    await run(system, url, Mails(), -1 if former == "has a dead letter" else 1)
+    sinks = [Audit()]
+    if former == "runs too":
+        await system.get(Box, "a").put(2)
+        sinks.append(Mails())
+    with capture_logs() as logs:
+        async with Projections(system, url, sinks):
+            pass
+    is_reported = any(each["event"] == "projection.left_behind" for each in logs)
+    assert is_reported == (former == "has a dead letter")
 
 
 @pytest.mark.thorough

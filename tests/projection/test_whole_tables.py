@@ -5,15 +5,18 @@ from contextlib import AsyncExitStack
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import registry
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, writes
 from actorkit._node.admin.projections import dead_letters, list_projections, projection_lags, resolve_dead_letters
 from actorkit._node.console.lag import LagWatch
+from actorkit.cli.serving import CommandSystem
 from actorkit.errors import Unavailable
 from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.database import admin
+from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.tools import rebuilding
 from tests.projection.boxes import Box, Put, ask
@@ -66,6 +69,13 @@ def total_of(table):
     return sa.select(sa.func.sum(table.c.total))
 
 
+def mapped(table):
+    class Row: ...
+
+    registry().map_imperatively(Row, table, primary_key=[table.c.total])
+    return Row
+
+
 async def scalar(engine, query):
     async with engine.connect() as db:
         return await db.scalar(query)
@@ -89,6 +99,36 @@ async def test_the_shown_version_stands_in_until_the_edited_one_has_caught_up(sy
         building.set()
         await tables.caught_up(new, written.token, deadline_s=PATIENCE_S)
         assert await scalar(tables.engine, kept) == 8
+
+
+async def test_each_kind_of_query_leaves_the_stand_in_although_the_view_stays(system, url, building, monkeypatch):
+    monkeypatch.setattr(NodeShards, "awaited", lambda self: "the old nodes have left")
+    await run(system, url, edited(1))
+    new = edited(2)
+    building.clear()
+    async with Projections(system, url, [new]) as tables:
+        table = tables.table(new)
+        other = table.alias()
+        row = mapped(table)
+        queries = [
+            total_of(table).join_from(table, other, table.c.id == other.c.id),
+            total_of(sa.select(table).subquery()),
+            total_of(sa.select(table).cte()),
+            total_of(sa.union(sa.select(table), sa.select(other)).subquery()),
+            total_of(table).where(sa.exists().where(other.c.total == table.c.total)),
+            sa.select(sa.func.sum(row.total)),
+            total_of(sa.select(row).subquery()),
+        ]
+
+        async def totals():
+            async with AsyncSession(tables.engine) as session:
+                return [await session.scalar(each) for each in queries]
+
+        assert await totals() == [3] * len(queries)
+        building.set()
+        await tables.caught_up(new, "*", deadline_s=PATIENCE_S)
+        assert await ask(tables, "SELECT sum(total) FROM totals") == [(3,)]
+        assert await totals() == [6] * len(queries)
 
 
 @pytest.mark.parametrize("earlier", [None, edited(1)], ids=["first version", "added column"])
@@ -196,6 +236,10 @@ async def test_the_tables_of_a_projection_are_guarded_too(system, url, building)
         assert await scalar(tables.engine, total_of(tables.table(Raised.lines))) == 3
         with pytest.raises(Unavailable):
             await scalar(tables.engine, total_of(Raised.lines))
+        row = mapped(Raised.lines)
+        for query in (sa.select(row), sa.select(row.total), total_of(Raised.lines.alias())):
+            with pytest.raises(Unavailable):
+                await scalar(tables.engine, query)
         building.set()
         await tables.caught_up(Raised)
         assert await scalar(tables.engine, total_of(Raised.lines)) == 3
@@ -217,6 +261,41 @@ async def test_a_new_node_is_ready_once_its_table_is_built(tmp_path, url, buildi
         building.set()
         await until(lambda: nodes.systems["new"].ready is None)
         await nodes.check("new", Wider)
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_a_node_without_shards_is_ready_while_the_shown_version_stands_in(tmp_path, url):
+    """It builds nothing, so a deploy that begins with such nodes would never end."""
+    journal = f"sqlite:///{tmp_path}/boxes.db"
+    old = edited(1)
+    new = edited(2)
+    async with ActorSystem(journal, name="old", shards=2) as owner, Projections(owner, url, [old]) as old_tables:
+        await owner.get(Box, "a").put(1)
+        await old_tables.caught_up(old)
+        async with ActorSystem(journal, name="new", owns=False) as front, Projections(front, url, [new]) as tables:
+            await until(lambda: tables._projectors["totals"]._source.is_run_by_a_node(1))
+            await tables.problem(new)
+            await until(lambda: front.ready is None)
+            assert await scalar(tables.engine, total_of(tables.table(new))) == 1
+
+
+@pytest.mark.slow
+async def test_a_node_that_defers_its_shards_builds_its_table(tmp_path, url):
+    """Under ``actorkit node``, the application's start-up waits for readiness, and the shards wait for the start-up."""
+    journal = f"sqlite:///{tmp_path}/boxes.db"
+    old = edited(1)
+    new = edited(2)
+    async with ActorSystem(journal, name="old", shards=2) as owner, Projections(owner, url, [old]) as old_tables:
+        for id in "abc":
+            await owner.get(Box, id).put(1)
+        await old_tables.caught_up(old)
+        async with CommandSystem(journal, name="new") as starting:
+            starting.set_starting(True)
+            async with Projections(starting, url, [new]) as tables, asyncio.timeout(PATIENCE_S):
+                await starting.wait_until_ready(unless=asyncio.Event())
+                assert not starting.region.served_shards
+                assert await scalar(tables.engine, total_of(tables.table(new))) == 6
 
 
 # Replaced versions

@@ -35,7 +35,9 @@ class Losses:
 
     async def check(self, pages: Sequence[Page], cursors: Mapping[int, Cursor], *, is_built: bool) -> None:
         """Raises ``BrokenLog`` if an event that the reader needs is gone. ``cursors`` are the stored ones."""
-        for type in self._output.expiring:
+        if self._output.deletes_rows:
+            return
+        for type in sorted(self._output.expiring & self._output.sources.types.keys()):
             for page in pages:
                 if not is_built:
                     # An earlier process may have passed the hole.

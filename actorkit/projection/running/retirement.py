@@ -138,7 +138,7 @@ class Retirement:
             return ""
         why = "it may have the only copy of rows whose events retention has removed"
         if not isinstance(output, Rows) or old.tables != [old.name]:
-            return why if output.has_retention else ""
+            return why if output.expiring else ""
         if Accepted.among(state.events).positions:
             return why
         (type,) = output.sources.types
@@ -147,7 +147,7 @@ class Retirement:
             key = await db.run_sync(admin.key_of, table, old.events)
             is_rebuilding = await db.run_sync(lambda db: sa.inspect(db).has_table(saved_name(old.name, old.version)))
             if key is None or is_rebuilding:
-                return why if output.has_retention else ""
+                return why if output.expiring else ""
             ids = sa.table(table, sa.column(key, sa.Text)).c[key]
             lacking = sa.select(ids).where(~sa.exists().where(output.columns.key == ids)).distinct()
             waiting = sa.select(LETTER.c.stream).where(self._progress.mine(LETTER), LETTER.c.state.in_(WAITING))

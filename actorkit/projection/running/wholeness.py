@@ -30,11 +30,12 @@ class Wholeness:
         if output.tables:
             self.why_not = "its Projections have not started"
         self.is_built = not output.tables
+        self.lacks_mark = False
         self.is_pending = False
         """True while the version has yet to catch up."""
         self.has_stand_in = False
-        self.is_served_elsewhere = False
-        """True while the tables are not whole, and another node runs the shown version."""
+        self.delays_readiness = False
+        """True while the tables are not whole, and a rolling deploy must keep the nodes that run the shown version."""
         self._has_caught_up = False
         self._obstacle = ""
         self._fits: dict[int, bool] = {}
@@ -44,7 +45,7 @@ class Wholeness:
         self._obstacle = obstacle
         if obstacle or not self._output.tables:
             return
-        if not self.is_built:
+        if self.lacks_mark:
             async with self._progress.writing() as db:
                 await self._progress.set_marks(db, {BUILT}, present=True)
                 # A rebuild may have begun since the positions were read.
@@ -57,22 +58,25 @@ class Wholeness:
         """Takes the state rows of this version and of the shown one, and the reason if this one is stopped."""
         if not self._output.tables:
             return
-        self.is_built = state is not None and BUILT in state.events
-        self._has_caught_up &= state is not None and is_built(state)
+        self.is_built = state is not None and is_built(state)
+        self.lacks_mark = state is not None and BUILT not in state.events
+        self._has_caught_up &= self.is_built
         why_not = self._why_not(state, problem)
         is_other = shown is not None and shown.version != self._output.version
         has_stand_in = False
-        is_served_elsewhere = False
+        delays_readiness = False
         if why_not and shown is not None and is_other:
-            is_served_elsewhere = self._source.is_run_by_a_node(shown.version)
             # A caller may have waited for its writes in this version, and the shown one need not have them.
             if not self._obstacle and is_built(shown) and EMPTYING not in shown.events:
                 has_stand_in = await self._has_columns(shown)
+            # A node without shards builds nothing. It would wait for owners whose deploy may come after its own.
+            if self._source.may_own_shards() or not has_stand_in:
+                delays_readiness = self._source.is_run_by_a_node(shown.version)
         if why_not and not self.why_not:
             # A statement that the program has kept would otherwise not be compiled again.
             self._progress.engine.sync_engine.clear_compiled_cache()
         self.has_stand_in = has_stand_in
-        self.is_served_elsewhere = is_served_elsewhere
+        self.delays_readiness = delays_readiness
         self.is_pending = bool(why_not) and not self._obstacle
         self.why_not = why_not
 
