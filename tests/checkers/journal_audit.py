@@ -70,10 +70,10 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
             )
         if record.epoch < epoch:
             yield Violation("F", subject, f"{where} was written under epoch {record.epoch}, after epoch {epoch}")
-        own_stamp = stamp_of(record.metadata)
-        if 0 < own_stamp < stamps.get(record.epoch, 0):
-            yield Violation("F", subject, f"{where} was decided before the record that precedes it")
-        stamps[record.epoch] = own_stamp
+        if record.sequence and (stamp := stamp_of(record.metadata)):
+            if stamp < stamps.get(record.epoch, 0):
+                yield Violation("F", subject, f"{where} was decided before the event that precedes it")
+            stamps[record.epoch] = stamp
         position, epoch = record.position, max(epoch, record.epoch)
     status = contents.status.get(shard)
     if status is None:
