@@ -208,7 +208,12 @@ async def test_a_partition_without_a_leader_neither_repeats_nor_delays_the_other
         broker.without_leader = set()
         await sinks.caught_up(sink, deadline_s=PATIENCE_S)
         assert await dead_letters(sinks.engine) == []
-        assert await sinks.problem(sink) == ""
+
+        async def is_withdrawn():
+            return await sinks.problem(sink) == ""
+
+        # The retry of the letters has delivered the events. The report ends with the sink's next read.
+        await until(is_withdrawn)
     assert broker.numbers() == {id: list(range(20)) for id in ids}
 
 
