@@ -5,7 +5,7 @@ and no statement is cached while the version is not whole.
 """
 
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, cast
 
 import sqlalchemy as sa
 from sqlalchemy import event
@@ -57,7 +57,7 @@ def queried_table(table: sa.Table, view: str, wholeness: Callable[[], Wholeness]
 
 @compiles(QueriedTable)
 def _compile(table: QueriedTable, compiler: SQLCompiler, **options: Any) -> str:
-    own: str = compiler.visit_table(table, **options)  # type: ignore[no-untyped-call]
+    own = cast("str", compiler.visit_table(table, **options))  # type: ignore[no-untyped-call]
     if not own or options.get("iscrud") or table.readable_name() == table.name:
         return own
     view = compiler.preparer.quote(table.view)

@@ -183,6 +183,25 @@ async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove)
 
 
 @on_sqlite
+@pytest.mark.parametrize(
+    ("reader", "name", "asks"),
+    [(lines(), "lines", True), (kept(), "line", False), (Living, "line", False)],
+    ids=["projection", "kept rows", "deleted rows"],
+)
+async def test_a_rebuild_asks_before_it_deletes_the_only_copy(system, url, remove, reader, name, asks):
+    await system.get(Order, "a").sell(9)
+    await run(system, url, reader)
+    await remove("a")
+    result = await cli(url, "rebuild", name)
+    assert ("loses for good" in result.output) == asks
+    assert result.exit_code == int(asks)
+    if asks:
+        assert await run(system, url, reader, UNITS) == [(9,)]
+        assert (await cli(url, "rebuild", name, "--yes")).exit_code == 0
+        await stops_until_accepted(system, url, reader, name)
+
+
+@on_sqlite
 async def test_a_removal_without_a_note_stops_a_reader_too(system, url, remove):
     """Release 0.10.0 writes no notes, and a copy of the journal has none."""
     await run(system, url, Mails())

@@ -163,7 +163,7 @@ async def test_dropping_an_event_drops_its_transaction_and_a_rebuild_tries_again
         assert await ask(tables, EVENTS) == first + third
         letters = await ask(tables, "SELECT stream, sequence, state FROM actorkit_dead_letter ORDER BY 1, 2")
     assert letters == [(stream(id).encode(), version, "dropped") for id, version, _ in second]
-    assert (await cli(url, "rebuild", "ledger")).exit_code == 0
+    assert (await cli(url, "rebuild", "ledger", "--yes")).exit_code == 0
     assert await caught_up(journal, url) == first + second + third
 
 
@@ -172,7 +172,7 @@ async def test_dropping_an_event_drops_its_transaction_and_a_rebuild_tries_again
 async def test_a_rebuild_forgets_what_was_applied_ahead(scribe, journal, url):
     first, second, third = await overlap(scribe)
     assert (await stop_at(99, journal, url))[0] == first + second
-    assert (await cli(url, "rebuild", "ledger")).exit_code == 0
+    assert (await cli(url, "rebuild", "ledger", "--yes")).exit_code == 0
     assert await caught_up(journal, url) == first + second + third
 
 
