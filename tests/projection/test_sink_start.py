@@ -127,13 +127,19 @@ async def test_another_sink_starts_beside_one_that_was_removed(system, url):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("former", ["caught up", "runs too", "has a dead letter"])
+@pytest.mark.parametrize("former", ["caught up", "runs too", "is repeated", "has a dead letter"])
 async def test_only_a_sink_with_work_that_this_process_leaves_is_reported(system, url, former):
     await run(system, url, Mails(), -1 if former == "has a dead letter" else 1)
     sinks = [Audit()]
     if former == "runs too":
         await system.get(Box, "a").put(2)
         sinks.append(Mails())
+    if former == "is repeated":
+
+        class Everything(Mails, name="everything", everything=True): ...
+
+        await system.get(Box, "a").put(2)
+        sinks = [Everything()]
     with capture_logs() as logs:
         async with Projections(system, url, sinks):
             pass
