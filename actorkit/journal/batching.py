@@ -18,8 +18,9 @@ flight. With 16 callers, 12 of them in flight and room for one more commit, it w
 first, the other 3 would wait for a whole commit. A wrong guess costs little, because the queue goes at once when
 nothing is in flight.
 
-Few callers get up to ``Store.commits_max`` groups. Many get two, because the node then needs longer to answer one group
-than the store needs to commit the other. And if commits are quick, waiting for one is cheaper than starting another.
+Many callers get two groups, because the node then needs longer to answer one than the store needs to commit the other.
+Few get up to ``Store.commits_max`` groups, if the node has been idle during its last commits. Otherwise they get one:
+waiting is not what takes the time, and more commits would only take more CPU.
 
 Why overlapping is correct. Two commits in flight never share a shard, and the appends of a shard leave in the order of
 their submission. So each shard's log is written as by one commit at a time, and a failed commit changes nothing that
@@ -49,8 +50,9 @@ _GROUP_MIN: Final = 8
 """A batch of this size is never split: it is quicker to commit than two smaller ones."""
 LARGE: Final = 128
 """The work for this many appends outweighs the latency of a commit. More are split even if they cannot overlap."""
-_QUICK_S: Final = 0.001
-"""Commits overlap only if each of the last ones took at least this long."""
+_CROWD: Final = 48
+_IDLE_MIN_S: Final = 0.000_7
+"""The idle time in a commit that pays for the CPU time of another commit."""
 
 
 class Batching:
@@ -67,16 +69,19 @@ class Batching:
         self._is_pipelined = is_pipelined
         self._settings = settings
         self._callers = 0
-        self._lasted_s: deque[float] = deque(maxlen=8)
+        self._was_idle = deque([True] * 8, maxlen=8)
 
-    def note_landing(self, appends: int, others: int, lasted_s: float) -> None:
-        """Take note of a commit of so many ``appends``. ``others`` counts those that are still queued or in flight."""
+    def note_landing(self, appends: int, others: int, idle_s: float) -> None:
+        """Take note of a commit of so many ``appends``, during which the node was idle for ``idle_s``.
+
+        ``others`` counts the appends that are still queued or in flight.
+        """
         callers = appends + others
         if others:
             # The estimate falls gradually, because the callers of the previous commit may not be back yet.
             callers = max(callers, (3 * self._callers + callers) // 4)
         self._callers = callers
-        self._lasted_s.append(lasted_s)
+        self._was_idle.append(idle_s >= _IDLE_MIN_S)
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
         """Return whether a queue is so small that one commit takes it all, if none is in flight."""
@@ -105,9 +110,11 @@ class Batching:
     def _groups(self) -> int:
         if self._is_pipelined:
             return 2
-        if min(self._lasted_s, default=_QUICK_S) < _QUICK_S:
-            return 1
-        return min(self._commits_max, max(LARGE // self._callers, 2))
+        if self._callers >= _CROWD:
+            return min(self._commits_max, 2)
+        if self._was_idle.count(True) >= self._was_idle.count(False):
+            return self._commits_max
+        return 1
 
     def wants_to_split(self, queued: int) -> bool:
         """Return whether two commits of different shards would take this queue better than one."""

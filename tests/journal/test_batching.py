@@ -113,9 +113,12 @@ def test_no_more_commits_overlap_than_the_store_can_take(limit):
     assert store.in_flight_max == 2
 
 
-def test_quick_commits_do_not_overlap():
-    store = Store(lambda batch: 0.0004)
-    latencies_s(store, [(0, 0), *((0.01 + n * 0.0001, n) for n in range(20))])
+@pytest.mark.parametrize(("latency_s", "cpu_share"), [(0.0004, 0), (0.005, 0.9)])
+def test_commits_do_not_overlap_if_the_node_hardly_waits_for_them(latency_s, cpu_share, monkeypatch):
+    monkeypatch.setattr(SimulatedLoop, "cpu_time", lambda loop: cpu_share * loop.time())
+    store = Store(lambda batch: latency_s)
+    lone = [(n / 10, 0) for n in range(5)]
+    latencies_s(store, [*lone, *((1 + n * latency_s / 4, n) for n in range(20))])
     assert store.in_flight_max == 1
 
 
