@@ -20,7 +20,8 @@ nothing is in flight.
 
 Many callers get two groups, because the node then needs longer to answer one than the store needs to commit the other.
 Few get up to ``Store.commits_max`` groups, if the node has been idle during its last commits. Otherwise they get one:
-waiting is not what takes the time, and more commits would only take more CPU.
+waiting is not what takes the time, and more commits would only take more CPU. A very slow commit ends the overlapping
+too. The database may be overloaded, and only a commit that runs alone lets load control tell that from distance.
 
 Why overlapping is correct. Two commits in flight never share a shard, and the appends of a shard leave in the order of
 their submission. So each shard's log is written as by one commit at a time, and a failed commit changes nothing that
@@ -53,6 +54,7 @@ LARGE: Final = 128
 _CROWD: Final = 48
 _IDLE_MIN_S: Final = 0.000_7
 """The idle time in a commit that pays for the CPU time of another commit."""
+_SLOW_S: Final = 0.125
 
 
 class Batching:
@@ -69,6 +71,7 @@ class Batching:
         self._is_pipelined = is_pipelined
         self._settings = settings
         self._callers = 0
+        self._is_slow = False
         self._was_idle = deque([True] * 8, maxlen=8)
 
     def note_landing(self, appends: int, others: int, idle_s: float) -> None:
@@ -81,6 +84,7 @@ class Batching:
             # The estimate falls gradually, because the callers of the previous commit may not be back yet.
             callers = max(callers, (3 * self._callers + callers) // 4)
         self._callers = callers
+        self._is_slow = idle_s > _SLOW_S
         self._was_idle.append(idle_s >= _IDLE_MIN_S)
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
@@ -110,6 +114,8 @@ class Batching:
     def _groups(self) -> int:
         if self._is_pipelined:
             return 2
+        if self._is_slow:
+            return 1
         if self._callers >= _CROWD:
             return min(self._commits_max, 2)
         if self._was_idle.count(True) >= self._was_idle.count(False):
@@ -118,7 +124,9 @@ class Batching:
 
     def wants_to_split(self, queued: int) -> bool:
         """Return whether two commits of different shards would take this queue better than one."""
-        return self._commits_max > 1 and self._half() < min(queued, LARGE)
+        if self._commits_max == 1 or self._is_slow:
+            return False
+        return self._half() < LARGE and queued >= 1.5 * self._half()
 
     def _half(self) -> int:
         return max(_GROUP_MIN, (self._callers + 1) // 2)
@@ -133,6 +141,9 @@ class Batching:
         most = min(settings.batch_max_appends, max(half, LARGE))
         if busy or splits:
             indexes = _of_oldest_shards(queue[: 2 * most], busy, half if splits else most)[:most]
+            if splits and 2 * (len(queue) - len(indexes)) < len(indexes):
+                # The shards are uneven. So small a rest would wait for the next commit.
+                return self.choose(queue, sizes_bytes, busy, False)
         else:
             indexes = list(range(min(len(queue), most)))
         if not indexes:

@@ -122,6 +122,12 @@ def test_commits_do_not_overlap_if_the_node_hardly_waits_for_them(latency_s, cpu
     assert store.in_flight_max == 1
 
 
+def test_very_slow_commits_run_alone_so_that_load_control_can_judge_them():
+    store = Store(lambda batch: 0.2)
+    latencies_s(store, [(0, 0), *((1 + n / 100, n) for n in range(100))])
+    assert store.in_flight_max == 1
+
+
 @pytest.mark.parametrize(("callers", "groups"), [(4, 4), (16, 4), (64, 2)])
 def test_steady_callers_form_groups_that_are_all_in_flight(callers, groups):
     store = Store()
@@ -130,7 +136,9 @@ def test_steady_callers_form_groups_that_are_all_in_flight(callers, groups):
     assert store.in_flight_max >= groups
 
 
-@pytest.mark.parametrize(("store", "shards"), [(Store(connections=1), range(64)), (Store(), [7] * 64)])
+@pytest.mark.parametrize(
+    ("store", "shards"), [(Store(connections=1), range(64)), (Store(), [7] * 64), (Store(), [7] * 50 + [*range(14)])]
+)
 def test_a_batch_is_not_split_if_its_halves_cannot_overlap(store, shards):
     latencies_s(store, [(0, shard) for shard in shards])
     assert [len(batch) for batch in store.batches] == [64]
