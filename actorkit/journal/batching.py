@@ -126,7 +126,7 @@ class Batching:
         """Return whether two commits of different shards would take this queue better than one."""
         if self._commits_max == 1 or self._is_slow:
             return False
-        return self._half() < LARGE and queued >= 1.5 * self._half()
+        return self._half() < min(queued, LARGE)
 
     def _half(self) -> int:
         return max(_GROUP_MIN, (self._callers + 1) // 2)
@@ -141,8 +141,8 @@ class Batching:
         most = min(settings.batch_max_appends, max(half, LARGE))
         if busy or splits:
             indexes = _of_oldest_shards(queue[: 2 * most], busy, half if splits else most)[:most]
-            if splits and 2 * (len(queue) - len(indexes)) < len(indexes):
-                # The shards are uneven. So small a rest would wait for the next commit.
+            if splits and 2 * (self._callers - len(indexes)) < len(indexes):
+                # The shards are uneven. So few other callers would not be sent beside this commit.
                 return self.choose(queue, sizes_bytes, busy, False)
         else:
             indexes = list(range(min(len(queue), most)))

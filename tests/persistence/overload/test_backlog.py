@@ -187,3 +187,21 @@ def test_a_sender_whose_clock_has_paused_is_trusted_again_within_a_second():
     waits_s = [transit.waited_s(tenths / 10, 2 + tenths / 10) for tenths in range(1, 12)]
     assert waits_s[0] > 1.5
     assert waits_s[-1] == 0
+
+
+def test_the_wait_gets_short_although_every_channel_has_stayed_in_the_lane_of_a_gate():
+    waits_s = []
+    now_s = 0.0
+
+    def end(begun_s, gate=None):
+        waits_s.append(now_s - begun_s)
+        return True
+
+    backlog = Backlog(start=end, refuse=end)
+    backlog.add(now_s, "channel", begun_s=now_s, within_s=5, gate="database")
+    for slot in range(1, 150):
+        for _ in range(10):
+            backlog.add(now_s, "channel", begun_s=now_s, within_s=5)
+        now_s = slot / 10
+        backlog.begin_slot(now_s, 1)
+    assert max(waits_s[-50:]) < 0.5
