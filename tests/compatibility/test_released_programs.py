@@ -1,4 +1,4 @@
-"""The programs in the manual of the previous release run unchanged."""
+"""The programs in the manual of the previous release run unchanged, apart from the changelog's upgrade steps."""
 
 import re
 
@@ -17,6 +17,12 @@ def code_of(page):
     return re.findall(r"^```(?:python|sh|text)\n.*?^```$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
 
 
+def upgraded(text):
+    """A sink gets the lowercase name of its class."""
+    sink = re.compile(r"^class (\w+)\((AtLeastOnce|KafkaSink)(?![^)]*name=)", re.MULTILINE)
+    return sink.sub(lambda found: f'{found[0]}, name="{found[1].lower()}"', text)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_reader_can_follow_the_manual_of_the_previous_release(tmp_path):
@@ -29,7 +35,7 @@ def test_a_reader_can_follow_the_manual_of_the_previous_release(tmp_path):
         if not present.exists() or not {*code_of(page)} <= {*code_of(present)}:
             directory = tmp_path / "-".join(page.relative_to(manual).parts)
             directory.mkdir()
-            follow(page.read_text(encoding="utf-8"), directory)
+            follow(upgraded(page.read_text(encoding="utf-8")), directory)
 
 
 def test_the_version_is_shown():
