@@ -20,8 +20,10 @@ nothing is in flight.
 
 Many callers get two groups, because the node then needs longer to answer one than the store needs to commit the other.
 Few get up to ``Store.commits_max`` groups, if the node has been idle during its last commits. Otherwise they get one:
-waiting is not what takes the time, and more commits would only take more CPU. A very slow commit ends the overlapping
-too. The database may be overloaded, and only a commit that runs alone lets load control tell that from distance.
+waiting is not what takes the time, and more commits would only take more CPU.
+
+A very slow commit suspends the overlapping. If the node is overloaded, each group would only wait for the other's work.
+If the database is, load control needs commits that run alone, to tell that from distance.
 
 Why overlapping is correct. Two commits in flight never share a shard, and the appends of a shard leave in the order of
 their submission. So each shard's log is written as by one commit at a time, and a failed commit changes nothing that
@@ -55,6 +57,8 @@ _CROWD: Final = 48
 _IDLE_MIN_S: Final = 0.000_7
 """The idle time in a commit that pays for the CPU time of another commit."""
 _SLOW_S: Final = 0.125
+_REMEMBERED: Final = 16
+"""The number of recent commits by which the policy judges."""
 
 
 class Batching:
@@ -71,11 +75,12 @@ class Batching:
         self._is_pipelined = is_pipelined
         self._settings = settings
         self._callers = 0
-        self._is_slow = False
-        self._was_idle = deque([True] * 8, maxlen=8)
+        self._slow_for = 0
+        """The number of commits that must still run alone, after a very slow one."""
+        self._was_idle = deque([True] * _REMEMBERED, maxlen=_REMEMBERED)
 
-    def note_landing(self, appends: int, others: int, idle_s: float) -> None:
-        """Take note of a commit of so many ``appends``, during which the node was idle for ``idle_s``.
+    def note_landing(self, appends: int, others: int, lasted_s: float, cpu_s: float) -> None:
+        """Take note of a commit of so many ``appends``, during which the node has worked for ``cpu_s``.
 
         ``others`` counts the appends that are still queued or in flight.
         """
@@ -84,8 +89,11 @@ class Batching:
             # The estimate falls gradually, because the callers of the previous commit may not be back yet.
             callers = max(callers, (3 * self._callers + callers) // 4)
         self._callers = callers
-        self._is_slow = idle_s > _SLOW_S
-        self._was_idle.append(idle_s >= _IDLE_MIN_S)
+        if lasted_s > _SLOW_S:
+            self._slow_for = _REMEMBERED
+        elif self._slow_for:
+            self._slow_for -= 1
+        self._was_idle.append(lasted_s - cpu_s >= _IDLE_MIN_S)
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
         """Return whether a queue is so small that one commit takes it all, if none is in flight."""
@@ -114,7 +122,7 @@ class Batching:
     def _groups(self) -> int:
         if self._is_pipelined:
             return 2
-        if self._is_slow:
+        if self._slow_for:
             return 1
         if self._callers >= _CROWD:
             return min(self._commits_max, 2)
@@ -124,7 +132,7 @@ class Batching:
 
     def wants_to_split(self, queued: int) -> bool:
         """Return whether two commits of different shards would take this queue better than one."""
-        if self._commits_max == 1 or self._is_slow:
+        if self._commits_max == 1 or self._slow_for:
             return False
         return self._half() < min(queued, LARGE)
 

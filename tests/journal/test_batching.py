@@ -117,7 +117,7 @@ def test_no_more_commits_overlap_than_the_store_can_take(limit):
 def test_commits_do_not_overlap_if_the_node_hardly_waits_for_them(latency_s, cpu_share, monkeypatch):
     monkeypatch.setattr(SimulatedLoop, "cpu_time", lambda loop: cpu_share * loop.time())
     store = Store(lambda batch: latency_s)
-    lone = [(n / 10, 0) for n in range(5)]
+    lone = [(n / 10, 0) for n in range(9)]
     latencies_s(store, [*lone, *((1 + n * latency_s / 4, n) for n in range(20))])
     assert store.in_flight_max == 1
 
