@@ -34,7 +34,7 @@ def test_more_seeds_reach_every_situation():
 @pytest.mark.parametrize("complaint", _SWITCHES)
 def test_the_trial_finds_a_fault(complaint):
     with _SWITCHES[complaint](), pytest.raises(AssertionError, match=complaint):
-        [Trial(seed).run() for seed in range(40)]
+        [Trial(seed).run() for seed in range(100)]
 
 
 @pytest.mark.long

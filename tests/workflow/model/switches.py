@@ -130,7 +130,11 @@ SWITCHES = [
     Switch(
         "a wait about one thing rejects the signal for another wait",
         Scenario(program(Parallel("gather", (Wait("x"), Wait("y")))), (Signal(1, "y"), Signal(3, "x"))),
-        edited(RunEntity._waits_about_others, 'not expected.isdisjoint((b"", about))', 'expected <= {b"", about}'),
+        edited(
+            RunEntity._waits_about_others,
+            "not expected.isdisjoint(subjects_in(about))",
+            "expected <= {*subjects_in(about)}",
+        ),
     ),
     Switch(
         "a signal after its deadline wins",
