@@ -56,6 +56,8 @@ LARGE: Final = 128
 _CROWD: Final = 48
 _IDLE_MIN_S: Final = 0.000_7
 """The idle time in a commit that pays for the CPU time of another commit."""
+_IDLE_SHARE_MIN: Final = 0.2
+"""A node that is idle for less of a commit is near its limit, and needs its CPU time for commands."""
 _SLOW_S: Final = 0.125
 _REMEMBERED: Final = 16
 """The number of recent commits by which the policy judges."""
@@ -93,7 +95,7 @@ class Batching:
             self._slow_for = _REMEMBERED
         elif self._slow_for:
             self._slow_for -= 1
-        self._was_idle.append(lasted_s - cpu_s >= _IDLE_MIN_S)
+        self._was_idle.append(lasted_s - cpu_s >= max(_IDLE_MIN_S, _IDLE_SHARE_MIN * lasted_s))
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
         """Return whether a queue is so small that one commit takes it all, if none is in flight."""

@@ -113,7 +113,7 @@ def test_no_more_commits_overlap_than_the_store_can_take(limit):
     assert store.in_flight_max == 2
 
 
-@pytest.mark.parametrize(("latency_s", "cpu_share"), [(0.0004, 0), (0.005, 0.9)])
+@pytest.mark.parametrize(("latency_s", "cpu_share"), [(0.0004, 0), (0.005, 0.9), (0.03, 0.9)])
 def test_commits_do_not_overlap_if_the_node_hardly_waits_for_them(latency_s, cpu_share, monkeypatch):
     monkeypatch.setattr(SimulatedLoop, "cpu_time", lambda loop: cpu_share * loop.time())
     store = Store(lambda batch: latency_s)

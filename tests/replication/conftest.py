@@ -10,6 +10,7 @@ pytest_itemcollected = folder_marks(pytest.mark.short_lease)
 def overlapping_commits(monkeypatch):
     """Commits overlap as with a distant standby, although these servers are on the same machine."""
     monkeypatch.setattr("actorkit.journal.batching._IDLE_MIN_S", -1.0)
+    monkeypatch.setattr("actorkit.journal.batching._IDLE_SHARE_MIN", -1.0)
 
 
 @pytest.fixture(scope="package")
