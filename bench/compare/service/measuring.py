@@ -137,6 +137,9 @@ class Measurement:
         results = {side: self._tune(side, load) | {"rounds": []} for side in order}
         for side in order:
             self._use(side, results[side]["settings"])
+            if load in ARRIVALS_PER_S:
+                # So light a load leaves pools idle. They must not be passivated before the next load.
+                self._sides[side].play(map(reservation, range(self._plan.pools)))
             self._play(side, load, self._plan.lead_in_s)
         for _ in range(self._plan.rounds):
             for side in order:
