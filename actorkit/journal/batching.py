@@ -19,8 +19,9 @@ first, the other 3 would wait for a whole commit. A wrong guess costs little, be
 nothing is in flight.
 
 Many callers get two groups, because the node then needs longer to answer one than the store needs to commit the other.
-Few get up to ``Store.commits_max`` groups, if the node has been idle during its last commits. Otherwise they get one:
-waiting is not what takes the time, and more commits would only take more CPU.
+Few get up to ``Store.commits_max`` groups, if waiting is what takes the time: the node was idle during most of its last
+commits, and they took little more than the database's latency. Otherwise they get one, because more commits would only
+take more CPU from a busy node or a busy machine.
 
 A very slow commit suspends the overlapping. If the node is overloaded, each group would only wait for the other's work.
 If the database is, load control needs commits that run alone, to tell that from distance.
@@ -58,6 +59,8 @@ _IDLE_MIN_S: Final = 0.000_7
 """The idle time in a commit that pays for the CPU time of another commit."""
 _IDLE_SHARE_MIN: Final = 0.2
 """A node that is idle for less of a commit is near its limit, and needs its CPU time for commands."""
+_LATENCY_SHARE_MIN: Final = 0.4
+"""The quickest recent commit shows the latency. One that takes far longer has queued for a processor or a disk."""
 _SLOW_S: Final = 0.125
 _REMEMBERED: Final = 16
 """The number of recent commits by which the policy judges."""
@@ -79,7 +82,9 @@ class Batching:
         self._callers = 0
         self._slow_for = 0
         """The number of commits that must still run alone, after a very slow one."""
-        self._was_idle = deque([True] * _REMEMBERED, maxlen=_REMEMBERED)
+        self._lasted_s: deque[float] = deque(maxlen=4 * _REMEMBERED)
+        self._has_waited = deque([True] * _REMEMBERED, maxlen=_REMEMBERED)
+        """For each recent commit, whether its time went to waiting for the database's latency."""
 
     def note_landing(self, appends: int, others: int, lasted_s: float, cpu_s: float) -> None:
         """Take note of a commit of so many ``appends``, during which the node has worked for ``cpu_s``.
@@ -95,7 +100,9 @@ class Batching:
             self._slow_for = _REMEMBERED
         elif self._slow_for:
             self._slow_for -= 1
-        self._was_idle.append(lasted_s - cpu_s >= max(_IDLE_MIN_S, _IDLE_SHARE_MIN * lasted_s))
+        self._lasted_s.append(lasted_s)
+        was_idle = lasted_s - cpu_s >= max(_IDLE_MIN_S, _IDLE_SHARE_MIN * lasted_s)
+        self._has_waited.append(was_idle and min(self._lasted_s) >= _LATENCY_SHARE_MIN * lasted_s)
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
         """Return whether a queue is so small that one commit takes it all, if none is in flight."""
@@ -128,7 +135,7 @@ class Batching:
             return 1
         if self._callers >= _CROWD:
             return min(self._commits_max, 2)
-        if self._was_idle.count(True) >= self._was_idle.count(False):
+        if self._has_waited.count(True) >= self._has_waited.count(False):
             return self._commits_max
         return 1
 

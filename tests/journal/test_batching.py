@@ -122,6 +122,15 @@ def test_commits_do_not_overlap_if_the_node_hardly_waits_for_them(latency_s, cpu
     assert store.in_flight_max == 1
 
 
+def test_commits_do_not_overlap_if_they_take_far_longer_than_the_quickest():
+    """As on a machine whose processors the node shares with the database."""
+    latency_s = iter([0.003, *[0.02] * 99])
+    store = Store(lambda batch: next(latency_s))
+    lone = [(n / 10, 0) for n in range(10)]
+    latencies_s(store, [*lone, *((1 + n / 200, n) for n in range(20))])
+    assert store.in_flight_max == 1
+
+
 def test_very_slow_commits_run_alone_so_that_load_control_can_judge_them():
     store = Store(lambda batch: 0.2)
     latencies_s(store, [(0, 0), *((1 + n / 100, n) for n in range(100))])

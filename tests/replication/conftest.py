@@ -9,8 +9,8 @@ pytest_itemcollected = folder_marks(pytest.mark.short_lease)
 @pytest.fixture(autouse=True)
 def overlapping_commits(monkeypatch):
     """Commits overlap as with a distant standby, although these servers are on the same machine."""
-    monkeypatch.setattr("actorkit.journal.batching._IDLE_MIN_S", -1.0)
-    monkeypatch.setattr("actorkit.journal.batching._IDLE_SHARE_MIN", -1.0)
+    for threshold in ("_IDLE_MIN_S", "_IDLE_SHARE_MIN", "_LATENCY_SHARE_MIN"):
+        monkeypatch.setattr(f"actorkit.journal.batching.{threshold}", -1.0)
 
 
 @pytest.fixture(scope="package")
