@@ -62,6 +62,8 @@ _IDLE_SHARE_MIN: Final = 0.2
 _LATENCY_SHARE_MIN: Final = 0.4
 """The quickest recent commit shows the latency. One that takes far longer has queued for a processor or a disk."""
 _SLOW_S: Final = 0.125
+_SLOW_IF_BUSY_S: Final = 0.025
+"""A turn of the loop takes this long on a node that sheds load, and needs all of its CPU time."""
 _REMEMBERED: Final = 16
 """The number of recent commits by which the policy judges."""
 
@@ -96,12 +98,12 @@ class Batching:
             # The estimate falls gradually, because the callers of the previous commit may not be back yet.
             callers = max(callers, (3 * self._callers + callers) // 4)
         self._callers = callers
-        if lasted_s > _SLOW_S:
+        was_idle = lasted_s - cpu_s >= max(_IDLE_MIN_S, _IDLE_SHARE_MIN * lasted_s)
+        if lasted_s > (_SLOW_S if was_idle else _SLOW_IF_BUSY_S):
             self._slow_for = _REMEMBERED
         elif self._slow_for:
             self._slow_for -= 1
         self._lasted_s.append(lasted_s)
-        was_idle = lasted_s - cpu_s >= max(_IDLE_MIN_S, _IDLE_SHARE_MIN * lasted_s)
         self._has_waited.append(was_idle and min(self._lasted_s) >= _LATENCY_SHARE_MIN * lasted_s)
 
     def is_one_batch(self, queued: int, size_bytes: int) -> bool:
