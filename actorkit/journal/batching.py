@@ -63,7 +63,7 @@ _LATENCY_SHARE_MIN: Final = 0.4
 """The quickest recent commit shows the latency. One that takes far longer has queued for a processor or a disk."""
 _SLOW_S: Final = 0.125
 _SLOW_IF_BUSY_S: Final = 0.025
-"""A turn of the loop takes this long on a node that sheds load, and needs all of its CPU time."""
+"""A commit counts as very slow from this time on, if the node was busy. Load shedding aims at turns of this length."""
 _REMEMBERED: Final = 16
 """The number of recent commits by which the policy judges."""
 

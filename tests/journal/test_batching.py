@@ -131,6 +131,14 @@ def test_commits_do_not_overlap_if_they_take_far_longer_than_the_quickest():
     assert store.in_flight_max == 1
 
 
+@pytest.mark.parametrize(("cpu_share", "later_sizes"), [(0, [32, 32]), (0.9, [64])])
+def test_a_node_that_was_busy_through_a_long_commit_keeps_a_crowd_in_one_batch(cpu_share, later_sizes, monkeypatch):
+    monkeypatch.setattr(SimulatedLoop, "cpu_time", lambda loop: cpu_share * loop.time())
+    store = Store(lambda batch: 0.03)
+    latencies_s(store, [(0, 0), *((1, shard) for shard in range(64))])
+    assert [len(batch) for batch in store.batches[1:]] == later_sizes
+
+
 def test_very_slow_commits_run_alone_so_that_load_control_can_judge_them():
     store = Store(lambda batch: 0.2)
     latencies_s(store, [(0, 0), *((1 + n / 100, n) for n in range(100))])
