@@ -75,7 +75,7 @@ def announce(system):
 
 
 def emit(system):
-    return system.get(Order, "first").place("ann", BURST)
+    return system.get(Order, "first").place("bob", BURST)
 
 
 def speak(system):

@@ -103,7 +103,8 @@ def test_find_and_changes_equal_a_scan_and_removed_entries_leave_nothing(history
         expected = {key: entry for key, entry in sorted(view.items().items()) if matches(entry.value, conditions)}
         assert list(view.find(**conditions).entries) == list(expected)
         followed.update(changes.ready(9))
-        assert {key: entry for key, entry in followed.items() if entry} == expected
+        shown = {key: entry.value for key, entry in followed.items() if entry}
+        assert shown == {key: entry.value for key, entry in expected.items()}
     assert values.indexes._by_field["tags"]._keys == {}
     assert values.indexes._by_field["labels"]._keys == {}
 

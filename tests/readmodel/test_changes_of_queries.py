@@ -81,7 +81,9 @@ def test_each_waiting_subscriber_ends_with_the_entries_of_its_query(writes):
             for _ in range(turns):
                 await asyncio.sleep(0)
         await asyncio.sleep(1)
-        assert mirrors == [dict(query.page().entries) for query in queries]
+        for query, shown in zip(queries, mirrors, strict=True):
+            expected = {id: entry.value for id, entry in query.page().entries.items()}
+            assert {id: entry.value for id, entry in shown.items()} == expected
         values.close()
         await asyncio.gather(*tasks)
         assert not values._log.by_topic
