@@ -3,14 +3,35 @@
 Start with `Api` in `api.py`, which takes a request from `routes.py`, `runs.py`, `views.py` or `events.py` through
 `access.py` to its answer. `streams.py` sends server-sent events, and `origins.py` has the CORS policy. `asgi.py` and
 `aiohttp_app.py` connect the API to servers, and `openapi.py` describes it. `listener.py` accepts connections,
-and `file_budget.py` limits them. `hosting` serves a user's own application in `actorkit node`.
+and `file_budget.py` limits them.
+
+`hosting` serves a user's own application in `actorkit node`. `rules.py` has what that adds to all routes, `visits.py`
+applies it to one request, and `callers.py` gives a route its user. They share `access.py`, `keys.py`, `run_owners.py`,
+`owners.py` and `streams.py` with the generated routes.
 """
 
 from actorkit.http.access import Allow, ApiCall
 from actorkit.http.api import Api
+from actorkit.http.callers import Caller, authorize
 from actorkit.http.current import current_system
 from actorkit.http.listener import Listener
+from actorkit.http.rules import configure_routes
 from actorkit.http.settings import ApiSettings
-from actorkit.http.token_cookie import WriteTokenCookie, request_token
+from actorkit.http.streams import StreamEvent
+from actorkit.http.token_cookie import WriteTokenCookie, read_your_writes, request_token
 
-__all__ = ["Allow", "Api", "ApiCall", "ApiSettings", "Listener", "WriteTokenCookie", "current_system", "request_token"]
+__all__ = [
+    "Allow",
+    "Api",
+    "ApiCall",
+    "ApiSettings",
+    "Caller",
+    "Listener",
+    "StreamEvent",
+    "WriteTokenCookie",
+    "authorize",
+    "configure_routes",
+    "current_system",
+    "read_your_writes",
+    "request_token",
+]
