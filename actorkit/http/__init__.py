@@ -15,6 +15,7 @@ from actorkit.http.api import Api
 from actorkit.http.callers import Caller, authorize
 from actorkit.http.current import current_system
 from actorkit.http.listener import Listener
+from actorkit.http.owners import served_by
 from actorkit.http.rules import configure_routes
 from actorkit.http.settings import ApiSettings
 from actorkit.http.streams import StreamEvent
@@ -34,4 +35,5 @@ __all__ = [
     "current_system",
     "read_your_writes",
     "request_token",
+    "served_by",
 ]

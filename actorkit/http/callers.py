@@ -41,6 +41,7 @@ async def authorize[T](check: Callable[[T], object], request: T) -> Caller:
         )
     grant = await granted(check, request)
     ambient.set(with_user(ambient.get(), grant.allow.recorded_user))
+    visit.grants += (grant,)
     return Caller(visit, grant)
 
 

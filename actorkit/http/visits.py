@@ -9,6 +9,7 @@ from typing import Any, Final
 from actorkit._base.ids import PersistenceId
 from actorkit._base.write_tokens import Block, Record, Writes, current_block
 from actorkit.errors import ActorkitError, OutcomeUnknown
+from actorkit.http.access import Grant
 from actorkit.http.current import ServingNode, serving_node
 from actorkit.http.exchange import TOKEN_HEADER, Exchange
 from actorkit.http.failures import problem_of
@@ -34,6 +35,7 @@ class Visit(ABC):
     """The part of the default deadline that was left when the node admitted the request."""
     scoped_key = ""
     """The key that a ``Caller`` has given to the route."""
+    grants: tuple[Grant, ...] = ()
     _writes: Writes | None = None
     _entity: PersistenceId | None = None
     _has_other_entities = False
@@ -59,6 +61,8 @@ class Visit(ABC):
         """Stop watching. A task of the request may outlive it."""
         self._block.record = None
         self._block.on_call = None
+        for grant in self.grants:
+            grant.request = None  # A middleware may have stored the caller in the request.
 
     def read_token(self) -> None:
         """Raise ``InvalidToken`` now, before the route can write."""

@@ -106,6 +106,8 @@ _VISIT: Final = web.RequestKey("actorkit.visit", _Visit)
 class AiohttpGuard:
     def __init__(self, app: web.Application, host: Host) -> None:
         self.host = host
+        self.closes_connections = False
+        """True once each response ends its connection, so that no client sends on one that the node is closing."""
         self._visits: set[_Visit] = set()
         # As the outermost middleware, it refuses a request cheaply, and gets only the errors that nothing has handled.
         app.middlewares.insert(0, self._serve)
@@ -161,6 +163,9 @@ class AiohttpGuard:
             return
         for name, value in visit.respond(request.method, _route_of(request), response.status).items():
             response.headers.setdefault(name, value)
+        if self.closes_connections and not isinstance(response, web.WebSocketResponse):
+            response.force_close()
+            response.headers["Connection"] = "close"  # aiohttp has already derived the headers.
         if visit.task is not None:
             visit.response = response
             if EVENT_STREAM in response.headers.get("Content-Type", ""):
