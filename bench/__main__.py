@@ -36,7 +36,7 @@ SUBJECTS = {
         "many_types",
     ),
     "postgres": ("durable_on_postgres", "required_standby", "standby_workflow"),
-    "http": ("http_reserve", "http_remote_reserve", "availability", "generated_route", "broadcast"),
+    "http": ("http_reserve", "http_remote_reserve", "availability", "ways_in", "broadcast"),
     "recovery": ("fail_over", "start", "many_entities", "recovery", "large_pool"),
     "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),
     "tables": ("tables", "rebuild", "ordered_rebuild", "table_costs"),

@@ -5,11 +5,14 @@ It parses no more of an answer than it must, so that the server is what is measu
 
 import asyncio
 import json
+import os
 import sys
 import time
 from typing import cast
 
 import uvloop
+
+FOLLOWERS = 200
 
 
 class Connection(asyncio.Protocol):
@@ -30,7 +33,10 @@ class Connection(asyncio.Protocol):
     def send(self) -> None:
         assert self.transport is not None
         self.sent_s = time.perf_counter()
-        self.transport.write(self.requests[self.next % len(self.requests)])
+        request = self.requests[self.next % len(self.requests)]
+        if self.load.keyed:
+            request = request.replace(b"\r\n", b"\r\nIdempotency-Key: %b\r\n" % os.urandom(16).hex().encode(), 1)
+        self.transport.write(request)
         self.next += 1
 
     def data_received(self, data: bytes) -> None:
@@ -52,10 +58,22 @@ class Connection(asyncio.Protocol):
             self.load.lost += 1
 
 
+class Follower(asyncio.Protocol):
+    """Counts the events of a stream."""
+
+    def __init__(self, load: Load) -> None:
+        self.load = load
+
+    def data_received(self, data: bytes) -> None:
+        self.load.events += data.count(b"data: ")
+
+
 class Load:
     """The count."""
 
-    def __init__(self) -> None:
+    def __init__(self, keyed: bool) -> None:
+        self.keyed = keyed
+        self.events = 0
         self.running = True
         self.right = 0
         self.wrong = 0
@@ -68,15 +86,25 @@ class Load:
         self.latencies_s.append(latency_s)
 
 
-async def generate(port: int, path: str, bodies: list[str], connections: int, seconds: float) -> dict[str, float]:
-    """Requests a second, and how long they took. ``{}`` in the path stands for the number of the body."""
+async def generate(
+    port: int, path: str, bodies: list[str], connections: int, seconds: float, keyed: bool = False, followed: str = ""
+) -> dict[str, float]:
+    """Requests a second, and how long they took. ``{}`` in the path stands for the number of the body.
+
+    Without bodies, the requests are GETs. ``count`` is their number, or that of the events of the stream ``followed``.
+    """
     requests = [
         f"POST {path.format(number)} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/json\r\n"
         f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
         for number, body in enumerate(bodies)
     ]
-    load = Load()
+    head = f"HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n"
+    requests = requests or [f"GET {path} {head}\r\n".encode()]
+    load = Load(keyed)
     loop = asyncio.get_running_loop()
+    for _ in range(FOLLOWERS if followed else 0):
+        transport, _ = await loop.create_connection(lambda: Follower(load), "127.0.0.1", port)
+        transport.write(f"GET {followed} {head}Accept: text/event-stream\r\n\r\n".encode())
     begin_s = time.perf_counter()
     for number in range(connections):
         start = number * len(requests) // connections
@@ -87,6 +115,7 @@ async def generate(port: int, path: str, bodies: list[str], connections: int, se
     load.latencies_s.sort()
     return {
         "per_second": load.right / took_s,
+        "count": load.events if followed else load.right,
         "wrong": load.wrong + load.lost,
         "p50_ms": load.latencies_s[len(load.latencies_s) // 2] * 1e3,
         "p99_ms": load.latencies_s[len(load.latencies_s) * 99 // 100] * 1e3,

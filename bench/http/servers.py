@@ -21,8 +21,8 @@ START_MAX_S = 30.0
 
 
 @contextmanager
-def process(*arguments: str, port: int) -> Iterator[None]:
-    """Runs a module until the block is left; it serves on the port when the block begins."""
+def process(*arguments: str, port: int) -> Iterator[int]:
+    """Runs a module until the block is left, and yields its process id. It serves on the port when the block begins."""
     with tempfile.TemporaryFile() as log:
         process = subprocess.Popen([sys.executable, "-m", *arguments], stdout=log, stderr=log)
         try:
@@ -32,7 +32,7 @@ def process(*arguments: str, port: int) -> Iterator[None]:
                     log.seek(0)
                     raise RuntimeError(f"{arguments[0]} did not start: {log.read().decode()}")
                 time.sleep(0.02)
-            yield
+            yield process.pid
         finally:
             process.terminate()
             process.wait()
@@ -49,12 +49,12 @@ def serves(port: int) -> bool:
     return True
 
 
-def load(port: int, path: str, bodies: list[Any], seconds: float) -> dict[str, float]:
-    """What the load generator has seen, with ``CONNECTIONS``."""
+def load(port: int, path: str, bodies: list[Any], seconds: float, **options: Any) -> dict[str, float]:
+    """What the load generator has seen, by default with ``CONNECTIONS``. ``load.generate`` has the options."""
     work = {"port": port, "path": path, "bodies": [json.dumps(body) for body in bodies]}
     done = subprocess.run(
         [sys.executable, "-m", "bench.http.load"],
-        input=json.dumps({**work, "connections": CONNECTIONS, "seconds": seconds}),
+        input=json.dumps({**work, "connections": CONNECTIONS, "seconds": seconds, **options}),
         stdout=subprocess.PIPE,
         text=True,
         check=True,
