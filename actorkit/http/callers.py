@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Final
 
 from actorkit._base.serialization.public_json import encode
 from actorkit.errors import ConfigurationError
@@ -17,6 +17,8 @@ from actorkit.http.visits import Visit, current_visit
 from actorkit.persistence.call_context import ambient, with_user
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.reference import RunReference
+
+_WRITES_PER_TURN: Final = 8
 
 
 async def authorize[T](check: Callable[[T], object], request: T) -> Caller:
@@ -125,11 +127,14 @@ class Caller:
 
     async def _chunks(self, events: AsyncGenerator[Any]) -> AsyncGenerator[bytes]:
         yield b""  # The response begins now, because the first event may be far off.
+        sent = 0
         try:
             async for event in events:
                 yield _encoded(event)
+                sent += 1
                 # A write to a fast client does not wait, so a backlog would keep the loop from all other work.
-                await asyncio.sleep(0)
+                if sent % _WRITES_PER_TURN == 0:
+                    await asyncio.sleep(0)
         except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
             where = f"the stream {getattr(events, '__qualname__', '')}"
             yield problem_event(problem_of(error, where, self._visit.node.rules.statuses, wrote=False, keyed=False))

@@ -10,7 +10,8 @@ from actorkit.errors import CallError, OutcomeUnknown, Rejected
 from actorkit.http.access import Allow, check_secret
 from actorkit.problems import Problem
 from actorkit.workflow.model.attributes import OWNER
-from actorkit.workflow.reference import RunReference, RunStatus
+from actorkit.workflow.model.messages import RunStatus
+from actorkit.workflow.reference import RunReference
 
 type _Run = RunReference[..., Any]
 

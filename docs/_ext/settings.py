@@ -17,7 +17,7 @@ from docs._ext.library import prose, summary, table
 
 STABLE = {
     "ActorSettings": "supervision",
-    "ApiSettings": "body_max_bytes stream_lifetime_s",
+    "ApiSettings": "body_max_bytes ignore_unknown_fields stream_lifetime_s",
     "ClusterSettings": "lease_s",
     "PersistenceSettings": "clocks_differ_max_s convoys deadline_default_s keys_max keys_window_s",
     "PostgresSettings": "lock_directory",

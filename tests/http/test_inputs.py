@@ -167,3 +167,49 @@ def test_a_union_can_extend_another(declared):
     schemas = Schemas()
     schemas.of(model_with(declared), "Hotel.book", is_input=True)
     assert "discriminator" not in schemas.components["Holder"]["properties"]["held"]
+
+
+@dataclass
+class Beat:
+    volts: int
+
+
+@dataclass
+class Batch:
+    beats: list[Beat]
+
+
+class Narrow(BaseModel, extra="forbid"):
+    volts: int
+
+
+class Wide(Narrow):
+    amperes: int
+
+
+@pytest.mark.parametrize(
+    ("declared", "sent", "expected"),
+    [
+        (int, 1, 1),
+        (Batch, {"beats": [{"volts": 1.0, "new": {"a": 1}}], "new": 2}, Batch([Beat(1)])),
+        (dict[str, int], {"new": 1}, {"new": 1}),
+        (Narrow, {"volts": 1, "new": 2}, Narrow(volts=1)),
+    ],
+)
+def test_unknown_fields_may_be_ignored(declared, sent, expected):
+    def take(value: declared) -> None: ...
+
+    body = json.dumps({"value": sent, "firmware": "2.0"}).encode()
+    assert body_of(take).read(body, ApiSettings(ignore_unknown_fields=True)) == {"value": expected}
+    with pytest.raises(Problem):
+        body_of(take).read(body, ApiSettings())
+
+
+def test_ignoring_unknown_fields_drops_none_that_a_member_of_a_union_has():
+    holder = model_with(Narrow | Wide)
+
+    def take(value: holder) -> None: ...
+
+    body = json.dumps({"value": {"held": {"volts": 1, "amperes": 2.0, "new": 3}}}).encode()
+    arguments = body_of(take).read(body, ApiSettings(ignore_unknown_fields=True))
+    assert arguments["value"].held == Wide(volts=1, amperes=2)

@@ -84,6 +84,8 @@ class Bikes:
 
     async def events(self, kind):
         try:
+            while kind == "endless":
+                yield "x" * 100_000
             if kind == "all":
                 yield {"free": 3}
                 yield [StreamEvent(1, "dock", "7"), StreamEvent("a\u2028b")]
@@ -231,6 +233,13 @@ async def test_a_quiet_stream_has_heartbeats_and_a_limit_and_ends(serving, bikes
                 node.stop()
             await response.read()  # It raises if the stream is broken off.
         await until(lambda: bikes.happened == ["waits", "closed"])
+
+
+@pytest.mark.thorough
+async def test_a_stream_ends_if_its_client_stops_reading(serving, bikes):
+    settings = ApiSettings(heartbeat_s=0.01, stalled_s=0.05)
+    async with serving(settings=settings) as node, node.http.post("/bikes/stream/endless", headers=ANN):
+        await until(lambda: bikes.happened == ["closed"])
 
 
 def test_an_event_cannot_forge_another():
