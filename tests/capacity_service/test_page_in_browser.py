@@ -13,7 +13,19 @@ from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
 from examples.capacity_service.process.settings import Address
-from tests.capacity_service.browser import INSTRUMENTS, LAPTOP, LOSE_REPLIES, PHONE, TOKEN, click, open_page, press
+from tests.capacity_service.browser import (
+    INSTRUMENTS,
+    LAPTOP,
+    LOSE_REPLIES,
+    PHONE,
+    TOKEN,
+    click,
+    close_panel,
+    offer,
+    open_page,
+    press,
+    sell,
+)
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
@@ -99,13 +111,13 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await expect(page.locator("#pools span.id")).to_have_text([MARKUP, "gpu"])
         await expect(page.locator("#latest .id").first).to_have_text(MARKUP)
 
-        await page.get_by_label("Units to reserve").fill("5")
-        await press(page, "Reserve gpu")
+        await sell(page, "gpu", 5)
         await expect(gpu).to_contain_text("3 of 8")
         await expect(message).to_contain_text("Reserved 5 units of gpu")
-        await expect(gpu.get_by_role("button", name="Reserve")).to_be_focused()
-        await press(page, "Reserve gpu")
-        await expect(message).to_contain_text("Cannot reserve 5 units of gpu")
+        await close_panel(page)
+        await expect(gpu.get_by_role("button", name="Choose")).to_be_focused()
+        await offer(page, "gpu", 5)
+        await expect(page.locator("#choice")).to_have_text("This pool has 3 left.")
         for scheme, size in (("dark", PHONE), ("light", LAPTOP)):
             await page.emulate_media(color_scheme=scheme)
             await page.set_viewport_size(size)
@@ -115,8 +127,8 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         n2 = await second.enter_async_context(serving(nodes[1], token=TOKEN))
         await expect(page.locator("#nodes li", has_text="n2")).to_contain_text("view lag ≤")
         await page.evaluate(LOSE_REPLIES, f"{n1.base}/rpc/reserve")
-        await page.get_by_label("Units to reserve").fill("1")
-        await press(page, "Reserve gpu")
+        await sell(page, "gpu")
+        await close_panel(page)
         await expect(page.locator("#held .id")).to_have_text(["5 units of gpu", "1 unit of gpu"])
         assert (await n2.get("/rpc/pools/gpu")).body["reserved"] == 6
 
@@ -136,7 +148,9 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
 
         async with RawTestServer(other_program, port=port):
             await until(lambda: len(authorizations) >= 2, within_s=PATIENCE_S)
-            await press(page, "Release 5 units of gpu")
+            await press(page, "Open 5 units of gpu")
+            await press(page, "Release")
+            await close_panel(page)
             await expect(gpu).to_contain_text("7 of 8")
             await expect(page.locator("#connection")).to_have_text("Live from n2")
             await expect(page.get_by_role("link", name="API")).to_have_attribute("href", f"{n2.base}/openapi.json")
@@ -156,7 +170,7 @@ async def test_the_page_works_behind_haproxy(tmp_path):
         ports[8001] = reserved_port(stack)
         url = await stack.enter_async_context(haproxy(tmp_path, "capacity_service", ports))
         page, faults = await open_page(browser, url)
-        await click(page, "Reserve gpu")
+        await sell(page, "gpu")
         await expect(page.locator("#pools")).to_contain_text("7 of 8")
         assert faults == []
 
@@ -168,20 +182,17 @@ async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_th
             await service.pool("gpu", 8)
             page, faults = await open_page(browser, service.base)
             held = page.locator("#held .id")
-            reserve = page.get_by_role("button", name="Reserve gpu")
-
-            # The reply comes between the two clicks of a double click.
-            await click(page, "Reserve gpu")
-            await expect(held).to_have_count(1)
-            await reserve.dispatch_event("click", {"detail": 2})
+            await sell(page, "gpu")
 
             # The replies are lost. The visitor clicks again, reloads, and retries.
             await page.evaluate(LOSE_REPLIES, f"{service.base}/rpc/reserve")
-            await page.get_by_label("Units to reserve").fill("3")
-            await reserve.evaluate("button => { button.click(); button.click(); }")
+            await offer(page, "gpu", 3)
+            await expect(page.locator("#sell")).to_be_enabled()
+            await page.locator("#sell").evaluate("button => { button.click(); button.click(); }")
             await expect(page.locator("#pools")).to_contain_text("4 of 8")
             await page.reload()
             await expect(page.locator("#undecided li")).to_have_text([re.compile("reserve 3 units of gpu")])
+            await press(page, "Open the request to reserve 3 units of gpu")
             await press(page, "Retry")
             await expect(held).to_have_text(["1 unit of gpu", "3 units of gpu"])
             await expect(page.locator("#undecided li")).to_have_count(0)
@@ -206,31 +217,24 @@ async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_o
         await page.add_init_script(CLOCK_A_DAY_AHEAD)
         message = page.locator("#message")
 
-        async def hold(units, seconds):
-            await page.get_by_label("Units to reserve").fill(str(units))
-            await page.get_by_label("Seconds to hold").fill(str(seconds))
-            await press(page, "Hold gpu")
-            row = page.locator("#held li, #open li").filter(has_text=f"{units} units")
-            await expect(row).to_be_visible()
-            return row
-
-        paid = await hold(2, 600)
-        waiting = await hold(3, 600)
-        await press(page, "Confirm 2 units of gpu")
+        paid = await sell(page, "gpu", 2, hold_s=600)
+        await press(page, "Confirm")
         await expect(paid.locator(".badge")).to_have_text("confirmed")
         await expect(paid.get_by_role("timer")).to_be_hidden()
-        await expect(page.locator("#held-title")).to_be_focused()
+        waiting = await sell(page, "gpu", 3, hold_s=600)
 
-        abandoned = await hold(4, 1)
+        abandoned = await sell(page, "gpu", 4, hold_s=1)
         await expect(abandoned.locator(".badge")).to_have_text("expired")
         await expect(message).to_contain_text("4 units of gpu has expired")
-        await expect(abandoned.get_by_role("button")).to_have_text(["Dismiss"])
+        await expect(page.locator("#reservation").get_by_role("button")).to_have_text(["Dismiss"])
         await expect(page.locator("#pools")).to_contain_text("7 of 12")
 
-        # Neither a rejected hold nor a reload restarts a countdown.
-        await page.get_by_label("Units to reserve").fill("8")
-        await press(page, "Hold gpu")
-        await expect(message).to_contain_text("Cannot hold 8 units")
+        # Neither a rejected hold nor a reload restarts a countdown. Another client has been faster.
+        await offer(page, "gpu", 7, hold_s=600)
+        await service.reserve("gpu", 1, reservation_id="faster")
+        await page.locator("#sale").evaluate("form => form.requestSubmit()")
+        await expect(message).to_contain_text("Cannot hold 7 units")
+        await service.release("gpu~faster")
         await page.reload()
         await expect(waiting).to_be_visible()
         assert 300 < int((await waiting.get_by_role("timer").inner_text()).split()[0]) < 600
@@ -239,7 +243,8 @@ async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_o
             await page.set_viewport_size(size)
             await page.screenshot(path=tmp_path / f"holds-{scheme}.png", full_page=True)
             assert await page.evaluate(LAYOUT_FAULTS) == []
-        await press(page, "Dismiss 4 units of gpu")
+        await press(page, "Open 4 units of gpu")
+        await press(page, "Dismiss")
         await expect(abandoned).to_have_count(0)
 
         # Another client confirms.
@@ -249,9 +254,9 @@ async def test_a_visitor_with_a_wrong_clock_holds_confirms_and_sees_a_hold_run_o
 
         # The page has not learned of an expiry, and the visitor confirms too late.
         await page.evaluate(LOSE_REPLIES, f"{service.base}/rpc/reservations")
-        late = await hold(5, 1)
+        late = await sell(page, "gpu", 5, hold_s=1)
         await expect(late.get_by_role("timer")).to_have_text("0 s left")
-        await press(page, "Confirm 5 units of gpu")
+        await press(page, "Confirm")
         await expect(message).to_contain_text("Cannot confirm")
         await expect(page.locator("#pools")).to_contain_text("7 of 12")
         assert faults == []
@@ -270,18 +275,19 @@ async def test_a_visitor_holds_extends_and_confirms_among_pools_with_real_names(
         await expect(ids).to_have_count(10)
         assert await ids.evaluate_all("ids => ids.map((id) => id.getClientRects().length)") == [1] * 10
         await expect(page.locator("#pools .dates").first).to_have_text("2030-08-01 15:00 to 2030-08-02 11:00 UTC")
-        await page.get_by_label("Seconds to hold").fill("600")
         for day in (1, 2, 10):
             name = f"seaside-hotel:double:2030-08-{day:02}"
-            await click(page, f"Hold {name}")
-            await expect(page.get_by_role("button", name=f"Confirm 1 unit of {name}")).to_be_in_viewport(ratio=0.99)
+            row = await sell(page, name, hold_s=600)
+            await close_panel(page)
+            await expect(page.get_by_role("button", name=f"Open 1 unit of {name}")).to_be_in_viewport(ratio=0.99)
             await page.screenshot(path=tmp_path / f"hold-{day}.png")
         assert await page.evaluate(LAYOUT_FAULTS) == []
 
-        row = page.locator("#held li, #open li").filter(has_text=name)
-        await click(page, f"Extend 1 unit of {name}")
+        await click(page, f"Open 1 unit of {name}")
+        await page.get_by_label("more seconds").fill("600")
+        await click(page, "Extend")
         await expect(row.get_by_role("timer")).to_contain_text("1,1")
-        await click(page, f"Confirm 1 unit of {name}")
+        await click(page, "Confirm")
         await expect(row.locator(".badge")).to_have_text("confirmed")
         id = await row.locator(".reference").inner_text()
         assert (await service.get(f"/rpc/reservations/{id}")).body["confirmed"]
@@ -299,14 +305,15 @@ async def test_blocked_storage_a_password_in_the_address_a_held_key_and_a_hidden
         await expect(page.locator("#connection")).to_have_text("Live from n1")
         await expect(page.locator("#replay")).to_have_text(f"actorkit demo replay --url {service.base}")
 
+        await sell(page, "gpu", hold_s=600)
         await page.evaluate(COUNT_COMMANDS)
-        reserve = page.get_by_role("button", name="Reserve gpu")
-        await reserve.focus()
+        extend = page.get_by_role("button", name="Extend")
+        await extend.focus()
         await page.keyboard.down("Enter")
-        await expect(page.locator("#held .id")).to_have_count(1)
+        await expect(page.locator("#message")).to_contain_text(re.compile("for 6[1-6]. seconds"))
         await page.keyboard.down("Enter")
         await page.keyboard.up("Enter")
-        await reserve.dispatch_event("click", {"detail": 3})
+        await extend.dispatch_event("click", {"detail": 3})
         assert await page.evaluate("keys.size") == 1
 
         assert await page.evaluate(LEAVE_AND_RETURN) == ["Paused", "Paused"]

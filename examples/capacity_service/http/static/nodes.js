@@ -94,6 +94,7 @@ export async function readOther() {
 }
 
 export const read = (path) => request(current, path, READ_TIMEOUT_MS);
+export const readPool = (id) => read(`rpc/pools/${encodeURIComponent(id)}`);
 
 export const isUndecided = (answer) => answer.status === 0 || answer.status === 429 || answer.status >= 500;
 

@@ -1,11 +1,12 @@
 // Draws the state that page.py serves.
 
 import { commands, forgetCommands } from "./commands.js";
-import { $, count, drawRows, noteLayout, number, onCommand, say, set } from "./drawing.js";
+import { $, drawRows, number, say, set } from "./drawing.js";
 import { currentUrl, learn, read, readOther, readState, sleep, storage, urls } from "./nodes.js";
+import { closePanel } from "./panel.js";
 import { edit, labelsText } from "./pool_form.js";
-import { checkNext, drawReservations, forgetReservations, reserve, setClock } from "./reservations.js";
-import { closePicker, followSlots, openPicker } from "./slots.js";
+import { checkNext, drawReservations, forgetReservations, setClock } from "./reservations.js";
+import { followPools, openSale } from "./sale.js";
 
 const POLL_MS = 500;
 const SILENT_MS = 3000;
@@ -48,22 +49,6 @@ function describeDates({ starts_at, ends_at }) {
   return ends_at ? `until ${short(ends_at)} UTC` : "";
 }
 
-function drawButtons(find, pool, hasSlots) {
-  const { pool_id } = pool;
-  const sell = (hold_s) => $("units").reportValidity() && reserve({ pool_id, quantity: $("units").valueAsNumber, hold_s });
-  find(".edit").ariaLabel = `Edit ${pool_id}`;
-  find(".edit").onclick = () => edit(pool, hasSlots);
-  find(".hold").hidden = hasSlots;
-  find(".hold").ariaLabel = `Hold ${pool_id}`;
-  onCommand(find(".hold"), () => $("seconds").reportValidity() && sell($("seconds").valueAsNumber));
-  find(".reserve").hidden = hasSlots;
-  find(".reserve").ariaLabel = `Reserve ${pool_id}`;
-  onCommand(find(".reserve"), () => sell());
-  find(".choose").hidden = !hasSlots;
-  find(".choose").ariaLabel = `Show slots of ${pool_id}`;
-  onCommand(find(".choose"), () => openPicker(pool_id));
-}
-
 function drawPools(state) {
   drawRows($("pools"), "pool-row", state.pools, ({ pool }) => pool.pool_id, (find, { pool, owner, has_slots }, row) => {
     if (owner && row.owner && owner !== row.owner) row.moved = { from: row.owner, at: Date.now() };
@@ -75,9 +60,12 @@ function drawPools(state) {
     set(find(".swatch"), "", `swatch ${colourOf(owner)}`);
     set(find(".owner"), owner ?? "moving");
     set(find(".badge"), Date.now() - row.moved?.at < REMEMBERED_MS ? `moved from ${row.moved.from}` : "");
-    drawButtons(find, pool, Boolean(has_slots));
+    find(".edit").ariaLabel = `Edit ${pool.pool_id}`;
+    find(".edit").onclick = () => edit(pool.pool_id);
+    find(".choose").ariaLabel = `Choose ${pool.pool_id}`;
+    find(".choose").onclick = () => openSale(pool.pool_id);
   });
-  followSlots(state.pools.filter((row) => row.has_slots).map((row) => row.pool));
+  followPools(state.pools);
   const { skipped } = pages.at(-1);
   const last = skipped + state.pools.length;
   let none = "There are no pools yet. Create one below, or start the replay.";
@@ -152,9 +140,9 @@ function drawTotals({ totals, incomplete }) {
 }
 
 function drawConnection(text, tone, warning = "") {
-  set($("connection"), text, `badge ${tone}`);
+  for (const badge of [$("connection"), $("panel-connection")]) set(badge, text, `badge ${tone}`);
   set($("offline"), warning);
-  $("data").classList.toggle("stale", warning !== "");
+  document.body.classList.toggle("stale", tone !== "ok");
 }
 
 function drawDisconnected(reason) {
@@ -163,7 +151,6 @@ function drawDisconnected(reason) {
 }
 
 function drawSignedIn(isSignedIn) {
-  noteLayout();
   $("sign-in").hidden = isSignedIn;
   $("data").hidden = !isSignedIn;
   $("api").hidden = !isSignedIn;
@@ -173,7 +160,7 @@ function drawSignedIn(isSignedIn) {
 function drawSignedOut(reason) {
   const help = storage.getItem("token") ? "The service does not accept this token." : "Enter a token from the service's --http-tokens file.";
   set($("sign-in-help"), reason ?? help);
-  closePicker();
+  closePanel();
   drawSignedIn(false);
   $("console").hidden = true;
   drawConnection("Signed out", "warning");

@@ -1,19 +1,19 @@
-// The form that creates or changes a pool. It sends only what the visitor has entered for the pool in the field Id.
+// The form that creates or changes a pool. After Edit, it sends only what differs from the pool as it was loaded.
 
 import { onReply, start } from "./commands.js";
 import { $, count, number, say } from "./drawing.js";
+import { readPool } from "./nodes.js";
+import { DAY_MS, SLOTS_MAX, dateText, describeSlots, idsFrom, inOrder } from "./slot_ids.js";
 
-const SLOTS_MAX = 1000;
 const LABELS_MAX = 32;
 const TEXT_MAX_CHARS = 256;
 const CAPACITY_MAX = 1_000_000_000;
-const DAY_MS = 86_400_000;
 
 const form = $("create");
 const { pool, capacity, slots, region, labels } = form.elements;
-// A field's `origin` is "loaded" or "sent" while its text belongs to a pool, and null once the visitor has typed in it.
-// `isStored` says that the pool has a value, which an empty field then removes.
-const FIELDS = [capacity, slots, region, labels];
+const FIELDS = [pool, capacity, slots, region, labels];
+let loaded = {}; // the texts that Edit has put in the fields, and the `capacities` of the pool's slots
+let sent = null; // the last request, until the visitor changes the form
 
 class Mistake extends Error {}
 
@@ -23,7 +23,6 @@ function checkedId(text, what) {
 }
 
 export const labelsText = (pairs) => Object.entries(pairs).map((pair) => pair.join("=")).join(", ");
-const dateText = (ms) => new Date(ms).toISOString().slice(0, 10);
 
 function parseLabels(text) {
   const pairs = text.split(/,(?=[^,]*=)/).map((pair) => pair.split(/=(.*)/, 2).map((part) => part.trim()));
@@ -36,24 +35,26 @@ function parseLabels(text) {
   return Object.fromEntries(pairs);
 }
 
-function series(first, last, textOf) {
-  if (last < first) throw new Mistake("A range of slots must not end before it starts.");
-  if (last - first >= SLOTS_MAX) throw new Mistake(`A pool has up to ${number(SLOTS_MAX)} slots.`);
-  return Array.from({ length: last - first + 1 }, (_, index) => textOf(first + index));
-}
-
 // Returns the ids of "hall", "2030-08-01 to 2030-08-31" or "hour-01 to hour-24".
 function expand(text) {
   const ends = text.split(/\s+to\s+/);
   if (ends.length !== 2) return [text];
-  if (ends.every((end) => /^\d{4}-\d\d-\d\d$/.test(end))) {
-    const wrong = ends.find((end) => Number.isNaN(Date.parse(end)) || dateText(Date.parse(end)) !== end);
-    if (wrong) throw new Mistake(`There is no date ${wrong}.`);
-    return series(Date.parse(ends[0]) / DAY_MS, Date.parse(ends[1]) / DAY_MS, (day) => dateText(day * DAY_MS));
+  // A wrong date must not pass for a numbered id.
+  const ids = idsFrom(...ends, /^(?!\d{4}-\d\d-\d\d$)(.*?)(\d{1,9})$/);
+  if (!ids) throw new Mistake("Write a range with dates that exist, as in 2030-08-01 to 2030-08-31, or as hour-1 to hour-24.");
+  if (!ids.length) throw new Mistake("A range of slots must not end before it starts.");
+  return ids;
+}
+
+// The reverse of `parseSlots`.
+function slotsText(all, shared) {
+  const runs = [];
+  for (const { id, capacity } of all) {
+    const run = runs.at(-1);
+    if (run?.capacity === capacity && idsFrom(run.last ?? run.first, id)?.[1] === id) run.last = id;
+    else runs.push({ first: id, capacity });
   }
-  const [first, last] = ends.map((end) => /^(.*?)(\d{1,9})$/.exec(end));
-  if (!first || first[1] !== last?.[1]) throw new Mistake("Write a range as in 2030-08-01 to 2030-08-31, or hour-1 to hour-24.");
-  return series(Number(first[2]), Number(last[2]), (value) => first[1] + String(value).padStart(first[2].length, "0"));
+  return runs.map(({ first, last, capacity }) => first + (last ? ` to ${last}` : "") + (capacity === shared ? "" : `=${capacity}`)).join(", ");
 }
 
 function parseSlots(text) {
@@ -69,77 +70,84 @@ function parseSlots(text) {
   return Object.fromEntries(capacities);
 }
 
-// Returns the field's member of the request: undefined leaves the pool's value, and null removes it.
-function memberOf(field, parse) {
-  const text = field.value.trim();
-  if (field.origin === "loaded") return undefined;
-  if (!text) return field.isStored ? null : undefined;
+// Returns the slots that differ from the loaded ones, if any. null takes a slot out of the sale.
+function changedSlots(before = {}) {
+  const wanted = parseSlots(slots.value);
+  const changed = Object.entries(wanted).filter(([id, units]) => before[id] !== units);
+  const removed = Object.keys(before).filter((id) => !Object.hasOwn(wanted, id));
+  if (removed.length && !slots.value.trim()) throw new Mistake("Name the slots that stay on sale.");
+  if (changed.length || removed.length) return Object.fromEntries([...changed, ...removed.map((id) => [id, null])]);
+}
+
+function checked(field, parse) {
   try {
-    return parse(text);
+    return parse();
   } catch (error) {
     if (!(error instanceof Mistake)) throw error;
     field.setCustomValidity(error.message);
   }
 }
 
-function fill(id, texts, origin) {
-  pool.value = id;
-  for (const field of FIELDS) {
-    field.value = texts[field.name] ?? "";
-    field.origin = origin;
-    field.isStored = origin === "loaded" && field.value !== "";
-  }
-  clearMistakes();
+// Returns the field's member of the request: undefined leaves the pool's value, and null removes it.
+function memberOf(field, before, parse) {
+  if (field.value === (before[field.name] ?? "")) return undefined;
+  if (!field.value.trim()) return before[field.name] ? null : undefined;
+  return checked(field, () => parse(field.value.trim()));
 }
 
-function clearMistakes() {
-  for (const field of [pool, ...FIELDS]) field.setCustomValidity("");
+function fill(texts) {
+  for (const field of FIELDS) field.value = texts[field.name] ?? "";
+  loaded = {};
+  form.oninput();
 }
 
-export function edit(shown, hasSlots) {
-  fill(shown.pool_id, { capacity: hasSlots ? "" : shown.capacity, region: shown.region, labels: labelsText(shown.labels) }, "loaded");
-  (hasSlots ? slots : capacity).focus();
+export async function edit(id) {
+  const { status, body } = await readPool(id);
+  if (status !== 200) return say(`Cannot load ${id}: ${body?.detail ?? "no node answers."}`, "error");
+  const all = inOrder(body.slots);
+  let shared = body.capacity;
+  if (body.slots) shared = all.every((slot) => slot.capacity === all[0].capacity) ? all[0]?.capacity : undefined;
+  fill({ pool: id, capacity: shared, slots: slotsText(all, shared), region: body.region, labels: labelsText(body.labels) });
+  loaded = Object.fromEntries(FIELDS.map((field) => [field.name, field.value]));
+  loaded.capacities = Object.fromEntries(all.map((slot) => [slot.id, slot.capacity]));
+  capacity.focus();
 }
 
-form.oninput = ({ target }) => {
-  clearMistakes();
-  target.origin = null;
-  if (target !== pool) return;
-  for (const field of FIELDS) {
-    if (field.origin && field !== capacity) field.value = "";
-    field.origin = null;
-    field.isStored = false;
-  }
+form.oninput = () => {
+  sent = null;
+  for (const field of FIELDS) field.setCustomValidity("");
 };
 
 form.onsubmit = (event) => {
   event.preventDefault();
+  const before = pool.value.trim() === loaded.pool ? loaded : {};
   const body = {
-    pool_id: memberOf(pool, (text) => checkedId(text, "a pool's id")),
-    slots: memberOf(slots, parseSlots) ?? undefined,
-    region: memberOf(region, String),
-    labels: memberOf(labels, parseLabels),
+    pool_id: checked(pool, () => checkedId(pool.value.trim(), "a pool's id")),
+    slots: checked(slots, () => changedSlots(before.capacities)),
+    region: memberOf(region, before, String),
+    labels: memberOf(labels, before, parseLabels),
   };
-  if (!body.slots) body.capacity = memberOf(capacity, Number) ?? undefined;
+  if (!slots.value.trim()) body.capacity = memberOf(capacity, before, Number) ?? undefined;
   if (!form.reportValidity()) return;
-  for (const field of FIELDS) {
-    field.origin ??= "sent";
-    field.isStored ||= field.value.trim() !== "";
-  }
+  sent ??= body;
   let what = `save ${body.pool_id}`;
   if (body.slots) what += ` with ${count(Object.keys(body.slots).length, "slot")}`;
   if (body.capacity !== undefined) what += ` with a capacity of ${number(body.capacity)}`;
-  start(what, "pools", body);
+  start(what, "pools", sent);
 };
 
 $("example").onclick = () => {
-  fill("seaside-hotel", { capacity: 12, slots: `${dateText(Date.now())} to ${dateText(Date.now() + 59 * DAY_MS)}`, region: "algarve" }, null);
+  fill({ pool: "seaside-hotel", capacity: 12, slots: `${dateText(Date.now())} to ${dateText(Date.now() + 59 * DAY_MS)}`, region: "algarve" });
 };
 
-onReply.pools = (reply) => {
+// The form is emptied, so that the next pool gets nothing of this one.
+onReply.pools = (reply, body) => {
+  if (body === sent) fill({});
   const named = Object.entries(reply.slots ?? {});
   let text = `${reply.pool_id} has a capacity of ${number(reply.capacity)}.`;
-  if (named.length) text = `Saved ${count(named.length, "slot")} of ${reply.pool_id}.`;
+  if (body.slots) text = `Saved ${count(named.length, "slot")} of ${reply.pool_id}.`;
+  const removed = Object.keys(body.slots ?? {}).filter((id) => body.slots[id] === null);
+  if (removed.length) text += ` Took ${describeSlots(removed)} out of the sale.`;
   const warnings = [];
   const [name, overbooked] = [...named, ["It", reply]].find(([, each]) => each.reserved > each.capacity) ?? [];
   if (overbooked) warnings.push(`${name} has ${count(overbooked.reserved, "unit")} reserved, which is more than its capacity. The reservations stay.`);

@@ -1,11 +1,12 @@
 // The visitor's holds and reservations. The list follows the service, and survives a reload of the tab.
 
 import { commands, onReply, start } from "./commands.js";
-import { $, count, drawRows, number, onCommand, say, set } from "./drawing.js";
+import { $, count, drawRows, number, say, set } from "./drawing.js";
 import { randomId, read, storage } from "./nodes.js";
+import { openPanel, subject } from "./panel.js";
+import { describeSlots } from "./slot_ids.js";
 
 const MOVES_AT_ONCE = 10;
-const NAMED_SLOTS = 3;
 
 let held = JSON.parse(storage.getItem("held") ?? "[]");
 let clockOffsetS = 0; // holds count down by the service's clock, because the visitor's may be wrong
@@ -20,63 +21,60 @@ export function setClock(serviceTimeS) {
 const secondsUntil = (time) => Date.parse(time) / 1000 - Date.now() / 1000 - clockOffsetS;
 const secondsLeft = (hold) => Math.max(0, Math.min(hold.hold_s, secondsUntil(hold.expires_at)));
 const isOpenHold = (reservation) => Boolean(reservation.expires_at) && !reservation.outcome;
-const isDocked = (reservation) => isOpenHold(reservation) || reservation.outcome === "expired";
 const withId = (id) => held.find((each) => each.reservation_id === id);
-
-export function describeSlots(slots) {
-  if (slots.length <= NAMED_SLOTS) return slots.join(", ");
-  return `${count(slots.length, "slot")} from ${slots[0]} to ${slots.at(-1)}`;
-}
 
 function describe({ quantity, pool_id, slots }) {
   const units = `${count(quantity, "unit")} of ${pool_id}`;
   return slots?.length ? `${units} (${describeSlots(slots)})` : units;
 }
 
-function drawReservation(find, reservation) {
+function drawState(find, reservation) {
   const { reservation_id, outcome } = reservation;
-  const what = describe(reservation);
-  set(find(".id"), what);
   set(find(".reference"), reservation_id);
-  set(find(".badge"), outcome ?? "", `badge ${outcome === "expired" ? "error" : "ok"}`);
-  const verb = outcome === "expired" ? "Dismiss" : "Release";
-  set(find(".release"), verb);
-  find(".release").ariaLabel = `${verb} ${what}`;
-  onCommand(find(".release"), () => {
-    if (outcome === "expired") return forget(reservation_id);
-    // The visitor gives up a hold, and not the booking that another client may have made of it.
-    start(`release ${what}, ${reservation_id}`, "release", { reservation_id, only_unconfirmed: isOpenHold(reservation) });
-  });
+  set(find(".badge"), outcome ?? "", `badge ${outcome === "confirmed" ? "ok" : "error"}`);
+  find(".level").hidden = !isOpenHold(reservation);
+  if (!isOpenHold(reservation)) return;
+  find("progress").value = secondsLeft(reservation) / reservation.hold_s;
+  set(find(".level span"), `${number(Math.ceil(secondsLeft(reservation)))} s left`);
 }
 
-// An expired hold keeps its place and size until the visitor dismisses it.
-function drawHold(find, hold, row) {
-  const { reservation_id } = hold;
-  const what = describe(hold);
-  const left = secondsLeft(hold);
-  drawReservation(find, hold);
-  row.classList.toggle("ended", !isOpenHold(hold));
-  find("progress").value = left / hold.hold_s;
-  set(find(".level span"), `${number(Math.ceil(left))} s left`);
-  find(".confirm").ariaLabel = `Confirm ${what}`;
-  onCommand(find(".confirm"), () => start(`confirm ${what}, ${reservation_id}`, "confirm", { reservation_id }));
-  find(".extend").ariaLabel = `Extend ${what}`;
-  onCommand(find(".extend"), () => $("seconds").reportValidity() && extend(hold));
+function drawRow(find, reservation) {
+  drawState(find, reservation);
+  set(find(".id"), describe(reservation));
+  find("button").ariaLabel = `Open ${describe(reservation)}`;
+  find("button").onclick = () => openReservation(reservation);
+}
+
+// Buttons that no longer apply keep their places.
+function drawPanel(reservation) {
+  const { quantity, slots, outcome } = reservation;
+  const where = slots?.length ? ` in ${count(slots.length, "slot")}: ${slots.join(", ")}` : "";
+  drawState((selector) => $("reservation").querySelector(selector), reservation);
+  set($("reserved"), count(quantity, "unit") + where);
+  set($("release"), outcome === "expired" ? "Dismiss" : "Release");
+  $("release").disabled = !held.includes(reservation);
+  $("reservation").classList.toggle("settled", !isOpenHold(reservation));
+}
+
+function openReservation(reservation) {
+  openPanel("reservation", reservation.pool_id, reservation);
+  drawPanel(reservation);
 }
 
 export function drawReservations() {
   storage.setItem("held", JSON.stringify(held));
-  const focused = document.activeElement.closest("#held button, #open button");
   // The dock grows upwards, so a new hold at its top moves no other.
-  const docked = held.filter(isDocked).reverse();
-  drawRows($("open"), "hold-row", docked, (each) => each.reservation_id, drawHold);
-  drawRows($("held"), "held-row", held.filter((each) => !isDocked(each)), (each) => each.reservation_id, drawReservation);
-  set($("holds-title"), `Your holds: ${number(held.filter(isOpenHold).length)} open`);
-  $("holds").hidden = !docked.length;
-  if (focused && !focused.checkVisibility({ visibilityProperty: true })) $("held-title").focus({ preventScroll: true });
+  const open = held.filter(isOpenHold).reverse();
+  drawRows($("open"), "held-row", open, (each) => each.reservation_id, drawRow);
+  drawRows($("held"), "held-row", held.filter((each) => !isOpenHold(each)), (each) => each.reservation_id, drawRow);
+  set($("holds-title"), `Your holds: ${number(open.length)} open`);
+  $("holds").hidden = !open.length;
+  if (subject?.reservation) drawPanel(subject.reservation);
 }
 
-function forget(id) {
+// The panel may still show the reservation, with this outcome.
+function forget(id, outcome) {
+  if (withId(id)) withId(id).outcome = outcome;
   held = held.filter((each) => each.reservation_id !== id);
   drawReservations();
 }
@@ -119,7 +117,7 @@ async function check(reservation) {
   if (body.moved_to) {
     reservation.reservation_id = body.moved_to; // The next check goes on from here.
   } else if (status === 404 || body.status === "released") {
-    forget(id);
+    forget(id, "released");
   } else if (body.status === "expired") {
     if (reservation.outcome !== "expired") say(`Your hold on ${describe(reservation)} has expired.`, "warning");
     reservation.outcome = "expired";
@@ -127,7 +125,7 @@ async function check(reservation) {
   } else if (body.reservation_id === id && body.pool_id === reservation.pool_id) {
     keep(body);
   } else {
-    forget(id);
+    forget(id, "moved");
     say(`Your reservation of ${describe(reservation)} has moved. It is now ${describe(keep(body))}.`, "warning");
   }
 }
@@ -145,30 +143,38 @@ export function reserve(wanted) {
   start(`${wanted.hold_s ? "hold" : "reserve"} ${describe(wanted)}`, "reserve", { ...wanted, reservation_id: randomId() });
 }
 
-function extend(hold) {
-  const { reservation_id } = hold;
-  const hold_s = Math.min(Math.ceil(secondsLeft(hold)) + $("seconds").valueAsNumber, Number($("seconds").max));
-  start(`extend ${describe(hold)}, ${reservation_id}`, "change", { reservation_id, hold_s });
+function change(verb, call, members) {
+  const { reservation_id } = subject.reservation;
+  start(`${verb} ${describe(subject.reservation)}, ${reservation_id}`, call, { reservation_id, ...members });
 }
+
+$("confirm").onclick = () => change("confirm", "confirm");
+$("release").onclick = () => {
+  const { reservation } = subject;
+  if (reservation.outcome === "expired") return forget(reservation.reservation_id, "expired");
+  // The visitor gives up a hold, and not the booking that another client may have made of it.
+  change("release", "release", { only_unconfirmed: isOpenHold(reservation) });
+};
+$("extend").onsubmit = (event) => {
+  event.preventDefault();
+  const { valueAsNumber, max } = $("more-seconds");
+  change("extend", "change", { hold_s: Math.min(Math.ceil(secondsLeft(subject.reservation)) + valueAsNumber, Number(max)) });
+};
 
 // The reply to a retry is the first one, so the time that is left comes from its end.
 function sayTimeLeft(hold) {
   const left = Math.ceil(secondsLeft(hold));
-  if (left > 0) say(`Holding ${describe(hold)} for ${count(left, "second")}. Confirm it below.`, "ok");
+  if (left > 0) say(`Holding ${describe(hold)} for ${count(left, "second")}.`, "ok");
   else say(`The time of your hold on ${describe(hold)} is already up.`, "warning");
 }
 
-onReply.reserve = (reply, { hold_s }) => {
-  held = held.filter((each) => each.reservation_id !== reply.reservation_id);
-  if (!hold_s) {
-    held.push(reply);
-    return say(`Reserved ${describe(reply)}, which leaves ${number(reply.remaining)}.`, "ok");
-  }
-  held = held.filter((each) => each.outcome !== "expired"); // They would push open holds out of sight.
-  held.push({ ...reply, hold_s });
-  sayTimeLeft(held.at(-1));
-  drawReservations();
-  $("open").scrollTop = 0;
+onReply.reserve = (reply, { hold_s }, isInPanel) => {
+  const reservation = { ...reply, hold_s };
+  held = held.filter((each) => each.reservation_id !== reply.reservation_id && each.outcome !== "expired");
+  held.push(reservation);
+  if (isInPanel) openReservation(reservation);
+  if (hold_s) sayTimeLeft(reservation);
+  else say(`Reserved ${describe(reply)}, which leaves ${number(reply.remaining)}.`, "ok");
 };
 
 onReply.confirm = (reply) => say(`Confirmed ${describe(keep(reply))}.`, "ok");
@@ -183,7 +189,7 @@ onReply.release = (reply) => {
   if (moved_to) return say(`Nothing was released, because the reservation has moved to ${moved_to}.`, "warning");
   if (reply.held > 0) return say("Nothing was released, because the hold has been confirmed.", "warning");
   const reservation = withId(reservation_id) ?? reply;
-  forget(reservation_id);
+  forget(reservation_id, "released");
   if (released) say(`Released ${describe({ ...reservation, quantity: released })}, which leaves ${number(reply.remaining)}.`, "ok");
   else say(`${reservation_id} had already expired or been released.`, "warning");
 };
