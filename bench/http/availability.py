@@ -55,7 +55,7 @@ async def _in_process(pools: int, requests: list[AvailabilityRequest], found: in
             numbers = range(first, min(first + 500, pools))
             await asyncio.gather(*(system.get(Pool, pool(n)["pool_id"]).change(_change(pool(n))) for n in numbers))
         for request in requests:
-            assert len(json.loads(calls.available(request))["pools"]) == found
+            assert len(json.loads(await calls.available(request))["pools"]) == found
         medians: list[list[float]] = [[] for _ in requests]
         for turn in range(ROUNDS):
             for request, rounds in zip(requests, medians, strict=True):
@@ -63,7 +63,7 @@ async def _in_process(pools: int, requests: list[AvailabilityRequest], found: in
                 for number in range(QUESTIONS):
                     await system.get(Pool, pool((turn * 37 + number) % pools)["pool_id"]).reserve(1, None)
                     begin = time.perf_counter()
-                    calls.available(request)
+                    await calls.available(request)
                     taken.append(time.perf_counter() - begin)
                 rounds.append(statistics.median(taken))
         return medians

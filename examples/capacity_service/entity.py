@@ -35,7 +35,10 @@ class PoolSettings(Struct, frozen=True, kw_only=True):
     """The limits on the memory of each pool."""
 
     released_memory_s: float = 24 * 3600
-    """A released or expired reservation is remembered for at least this long. Each takes about 200 bytes."""
+    """A released or expired reservation is remembered for at least this long.
+
+    A reservation takes about 200 bytes, and 100 more for each of its slots.
+    """
     reservations_max: int = 1_000_000
     """The most reservations that one pool remembers. It rejects further ones as ``overloaded``."""
 

@@ -1,8 +1,11 @@
 """Finds the pools that match an availability query.
 
 The view's indexes find pools by region, time and labels. Capacity and slots are then checked for each pool.
+Checking a year of nights takes half a millisecond for each pool. So the view checks only a sample of a long stay, and
+the pools that pass it are *candidates*, of which a request checks a bounded number in full.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from hashlib import blake2b
@@ -17,6 +20,9 @@ from examples.capacity_service.packed_slots import find, key_of
 
 __all__ = ["Filter", "RecentAnswers"]
 
+SLOTS_PER_PAGE: Final = 10_000
+"""The most slots of candidates that one page checks. It bounds the time for which the node does not sell."""
+_SAMPLE_MAX: Final = 8
 _KEPT_MAX_BYTES: Final = 16 << 20
 _KEY_MAX_BYTES: Final = 1 << 14
 """The most memory that a query without pool ids and slots takes as a key of the cache."""
@@ -42,10 +48,33 @@ class Filter(Struct, frozen=True, kw_only=True):
         return blake2b(msgspec.msgpack.encode((*parts, sorted(self.slots))), digest_size=8).hexdigest()
 
     def select(self, view: View[PoolEntry]) -> Query[PoolEntry]:
-        """Return the query for the matching pools."""
+        """Return the query for the candidates."""
         if self.pool_ids is None:
             return view.select(**self.question())
         return view.select(ids=self.pool_ids, **self.question())
+
+    async def page_with_slots(
+        self, view: View[PoolEntry], limit: int, cursor: str | None
+    ) -> tuple[list[PoolEntry], str | None]:
+        """Return up to ``limit`` matching pools, and the cursor of the next page. Other requests run meanwhile."""
+        query = self.select(view)
+        found: list[PoolEntry] = []
+        candidates_left = SLOTS_PER_PAGE // len(self.slots)
+        while wanted := min(limit - len(found), candidates_left):
+            page = await query.page_async(limit=wanted, cursor=cursor)
+            found += self.matching(entry.value for entry in page.entries.values())
+            candidates_left -= wanted
+            cursor = page.next
+            if cursor is None:
+                break
+        return found, cursor
+
+    def matching(self, candidates: Iterable[PoolEntry]) -> list[PoolEntry]:
+        """Return the candidates that have room in all slots."""
+        if len(self.slots) <= _SAMPLE_MAX:
+            return list(candidates)
+        keys = [key_of(slot) for slot in self.slots]
+        return [pool for pool in candidates if _has_room(pool, keys, self.min_remaining)]
 
     def question(self, *, ids_too: bool = False) -> dict[str, Any]:
         """Return the conditions as arguments of ``View.select`` and ``View.changes``, with or without ``pool_ids``."""
@@ -71,7 +100,8 @@ class Filter(Struct, frozen=True, kw_only=True):
     def _predicate(self, ids: frozenset[str] | None) -> Callable[[PoolEntry], bool] | None:
         least = self.min_remaining
         if self.slots:
-            keys = [key_of(slot) for slot in self.slots]
+            # Counting from the end includes the night that is most likely not on sale yet.
+            keys = [key_of(slot) for slot in self.slots[:: -math.ceil(len(self.slots) / _SAMPLE_MAX)]]
             return lambda pool: (ids is None or pool.pool_id in ids) and _has_room(pool, keys, least)
         if ids is not None:
             return lambda pool: pool.remaining >= least and pool.pool_id in ids
@@ -108,9 +138,9 @@ class RecentAnswers:
             self._bytes = 0
         return self._kept.get((wanted, limit))
 
-    def keep(self, wanted: Filter, limit: int, pools: bytes) -> None:
-        """Cache the page that ``get`` has just missed."""
+    def keep(self, revision: int, wanted: Filter, limit: int, pools: bytes) -> None:
+        """Cache the page that ``get`` has missed at this revision."""
         size = len(pools) + _KEY_MAX_BYTES + len(wanted.slots) * _SLOT_MAX_BYTES
-        if wanted.pool_ids is None and self._bytes + size <= self._kept_max_bytes:
+        if revision == self._revision and wanted.pool_ids is None and self._bytes + size <= self._kept_max_bytes:
             self._kept[wanted, limit] = pools
             self._bytes += size

@@ -291,3 +291,17 @@ async def test_the_analytics_have_the_sums_of_each_version_and_each_slot(service
         assert units == pool["reserved"]
     slots = duckdb.sql(f"SELECT slot, capacity, reserved, on_sale FROM '{tmp_path}/out/slots.parquet'").fetchall()
     assert slots == [("mon", 5, 0, False), ("thu", 1, 0, True), ("tue", 5, 2, True), ("wed", 5, 2, False)]
+
+
+@pytest.mark.parametrize(("width", "call", "member"), [(10, "confirm", "confirmations"), (128, "release", "releases")])
+async def test_too_many_long_stays_for_one_transaction_get_413(service, width, call, member):
+    year = [f"{night:0{width}}" for night in range(365)]
+    assert (await service.post("pools", {"pool_id": "p", "slots": dict.fromkeys(year, 100)})).status == 200
+    items = []
+    for _ in range(64):
+        held = await service.reserve("p", slots=year, hold_s=3600)
+        items.append({"reservation_id": held.body["reservation_id"]})
+    reply = await service.post(f"{call}-all", {member: items}, key="k")
+    assert (reply.status, reply.problem) == (413, "request-too-large")
+    assert (await service.get("/rpc/pools/p")).body["version"] == 65
+    assert (await service.post(f"{call}-all", {member: items[:2]}, key="k")).status == 200
