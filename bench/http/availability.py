@@ -17,8 +17,8 @@ from bench.http.servers import CONNECTIONS, free_port, load, post, process
 from bench.measure import result, scratch
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
+from examples.capacity_service.http.availability import Availability
 from examples.capacity_service.http.requests import AvailabilityRequest
-from examples.capacity_service.http.routes import Calls
 
 POOLS = 300
 MANY_POOLS = 10_000
@@ -50,12 +50,12 @@ def pool(number: int) -> dict[str, Any]:
 async def _in_process(pools: int, requests: list[AvailabilityRequest], found: int) -> list[list[float]]:
     """The medians of each request's rounds, in seconds. The requests are interleaved."""
     async with ActorSystem("memory://", entities=[Pool]) as system:
-        calls = Calls(system)
+        availability = Availability(system)
         for first in range(0, pools, 500):
             numbers = range(first, min(first + 500, pools))
             await asyncio.gather(*(system.get(Pool, pool(n)["pool_id"]).change(_change(pool(n))) for n in numbers))
         for request in requests:
-            assert len(json.loads(await calls.available(request))["pools"]) == found
+            assert len(json.loads(await availability.available(request))["pools"]) == found
         medians: list[list[float]] = [[] for _ in requests]
         for turn in range(ROUNDS):
             for request, rounds in zip(requests, medians, strict=True):
@@ -63,7 +63,7 @@ async def _in_process(pools: int, requests: list[AvailabilityRequest], found: in
                 for number in range(QUESTIONS):
                     await system.get(Pool, pool((turn * 37 + number) % pools)["pool_id"]).reserve(1, None)
                     begin = time.perf_counter()
-                    await calls.available(request)
+                    await availability.available(request)
                     taken.append(time.perf_counter() - begin)
                 rounds.append(statistics.median(taken))
         return medians

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from examples.capacity_service.http.hints import OwnerHints
+from examples.capacity_service.replay.hints import OwnerHints
 
 REFUSED = 1
 """In place of a status: the request was not sent, because no connection could be opened."""

@@ -41,6 +41,10 @@ class Filter(Struct, frozen=True, kw_only=True):
     """With ``slots``, it applies to each of them."""
     slots: tuple[str, ...] = ()
 
+    @property
+    def has_false_candidates(self) -> bool:
+        return len(self.slots) > _SAMPLE_MAX
+
     def digest(self) -> str:
         """Return a hash that does not depend on the order of ids, labels and slots."""
         ids = None if self.pool_ids is None else sorted(self.pool_ids)
@@ -71,7 +75,7 @@ class Filter(Struct, frozen=True, kw_only=True):
 
     def matching(self, candidates: Iterable[PoolEntry]) -> list[PoolEntry]:
         """Return the candidates that have room in all slots."""
-        if len(self.slots) <= _SAMPLE_MAX:
+        if not self.has_false_candidates:
             return list(candidates)
         keys = [key_of(slot) for slot in self.slots]
         return [pool for pool in candidates if _has_room(pool, keys, self.min_remaining)]

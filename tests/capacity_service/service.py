@@ -4,18 +4,23 @@ import json
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
 
 import aiohttp
 import jsonschema_rs
-import msgspec
 from yarl import URL
 
+from actorkit import ActorSystem, SystemSettings
+from actorkit.cli.api_server import ApiServer
+from actorkit.persistence.settings import PersistenceSettings
+from examples.capacity_service.entity import Pool, PoolSettings
+from examples.capacity_service.http.access import Access
+from examples.capacity_service.http.app import application
 from examples.capacity_service.http.openapi import document
-from examples.capacity_service.process.node import Node
-from examples.capacity_service.process.settings import Address, NodeSettings
+from examples.capacity_service.process.node import read_tokens
 from tests.support.waiting import until
 
 DOCUMENT = document()
@@ -39,18 +44,54 @@ class Reply(NamedTuple):
         return self.headers["X-Consistency-Token"]
 
 
+@dataclass(frozen=True)
+class NodeSettings:
+    journal: str
+    name: str = "n1"
+    http: str = "127.0.0.1:0"
+    http_tokens: Path | None = None
+    request_deadline_s: float = 5.0
+    released_memory_s: float = 86_400.0
+    keys_max: int = 100_000
+    program: str = "actorkit demo"
+
+
 def settings(tmp_path: Path, **options: Any) -> NodeSettings:
-    defaults = NodeSettings(
-        name="n1",
-        http=Address("127.0.0.1", 0),
-        journal=f"sqlite:///{tmp_path}/capacity.db",
-        shards=8,
-        http_tokens=None,
-        request_deadline_s=5.0,
-        released_memory_s=86_400.0,
-        keys_max=100_000,
-    )
-    return msgspec.structs.replace(defaults, **options)
+    options.setdefault("journal", f"sqlite:///{tmp_path}/capacity.db")
+    return NodeSettings(**options)
+
+
+class Node:
+    """The service on the server of ``actorkit node``, without a process of its own."""
+
+    def __init__(self, given: NodeSettings) -> None:
+        Pool.settings = PoolSettings(released_memory_s=given.released_memory_s)
+        access = Access(read_tokens(given.http_tokens))
+        persistence = PersistenceSettings(keys_max=given.keys_max, deadline_default_s=given.request_deadline_s)
+        labels: dict[str, str] = {}
+        self.system = ActorSystem(
+            given.journal,
+            name=given.name,
+            shards=8,
+            entities=[Pool],
+            labels=labels,
+            operations="",
+            settings=SystemSettings(persistence=persistence),
+        )
+        self._server = ApiServer(application(self.system, access, given.program), self.system)
+        self.http_address = self._server.bind(given.http)
+        labels["http"] = self.http_address
+
+    async def start(self) -> None:
+        await self.system.start()
+        await until(lambda: self.system.ready is None)
+        await self._server.start()
+        self._server.listen()
+
+    async def stop(self) -> None:
+        await self.system.leave()
+        await self._server.stop()
+        await self.system.stop()
 
 
 class Client:
@@ -130,12 +171,11 @@ async def serving(node_settings: NodeSettings, *, token: str | None = None) -> A
     """A node that serves until the block is left, and a client of it."""
     node = Node(node_settings)
     await node.start()
-    await until(lambda: node.system.ready is None)
     headers = {} if token is None else {"Authorization": f"Bearer {token}"}
     try:
         async with aiohttp.ClientSession(headers=headers) as session:
             yield Client(session, node)
     finally:
         # The client has closed its connections, so there are no last requests to wait for.
-        with mock.patch("examples.capacity_service.process.node._LAST_REQUESTS_S", 0):
+        with mock.patch("actorkit.cli.api_server._LAST_REQUESTS_S", 0):
             await node.stop()

@@ -419,7 +419,7 @@ async def test_availability_encodes_only_the_pools_that_have_changed(
             encoded.append(value.pool_id)
         return msgspec.json.encode(value)
 
-    monkeypatch.setattr("examples.capacity_service.http.routes._encode", encode)
+    monkeypatch.setattr("examples.capacity_service.http.availability.encode", encode)
     for pool_id in "abc":
         await service.pool(pool_id)
     await service.pool_ids()

@@ -1,23 +1,22 @@
 """What holds for every call: authentication, methods, sizes, types, errors; and the calls for operating a node."""
 
 import asyncio
+import gc
 import gzip
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
+from aiohttp import web
 
-from actorkit.errors import HandlerFailed, JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.errors import HandlerFailed, JournalUnavailable, OutcomeUnknown, Overloaded, Rejected, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.readmodel.view import View
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http import routes as http
-from examples.capacity_service.http.routes import Stage
-from examples.capacity_service.process.node import Node
 from tests.capacity_service.service import DOCUMENT, Client, serving, settings
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -157,6 +156,7 @@ async def test_how_calls_may_end(
     assert (reply.status, reply.problem, reply.body["retryable"]) == (status, problem, retryable)
     if status == 504:
         assert (await service.reserve("p", key="k")).body["retryable"] is True
+        assert (await service.reserve("p", key="k" * 200)).body["retryable"] is True
     if status == 429:
         assert int(reply.headers["Retry-After"]) >= 1
 
@@ -192,13 +192,43 @@ async def test_calls_get_what_is_left_of_the_deadline(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.verifies("P9")
-async def test_too_many_requests_at_once_are_overload(service: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_busy_node_refuses_calls_but_no_health_check(service: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     await service.pool("p")
-    monkeypatch.setattr(http, "REQUESTS_MAX", 0)
+    monkeypatch.setattr(service.node.system, "admit", AsyncMock(side_effect=Overloaded("the node", limit=1)))
     reply = await service.reserve("p")
     assert (reply.status, reply.problem, reply.headers["Retry-After"]) == (429, "overloaded", "1")
+    assert (await service.get("/health/ready")).status == 200
     monkeypatch.undo()
     assert (await service.reserve("p")).status == 200
+
+
+async def test_a_body_that_stalls_gets_408(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("actorkit.http.hosting.host.BODY_TIMEOUT_S", 0.05)
+    async with serving(settings(tmp_path)) as client, asyncio.timeout(10):
+        reader, writer = await asyncio.open_connection(*client.node.http_address.split(":"))
+        head = "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n"
+        writer.write(f"POST /rpc/reserve HTTP/1.1\r\n{head}{{".encode())
+        assert (await reader.readline()).startswith(b"HTTP/1.1 408 ")
+        writer.close()
+
+
+def live_requests() -> int:
+    return sum(isinstance(each, web.Request | Rejected) for each in gc.get_objects())
+
+
+async def test_requests_leave_nothing_to_the_garbage_collector(service: Client) -> None:
+    await service.pool("p", 1)
+    gc.collect()
+    gc.disable()
+    try:
+        before = live_requests()
+        for _ in range(10):
+            await service.reserve("p")
+            await service.reserve("p", 0)
+            await service.pool_ids()
+        assert live_requests() <= before + 1  # The connection holds its last request.
+    finally:
+        gc.enable()
 
 
 @pytest.mark.verifies("callers disconnect")
@@ -249,7 +279,7 @@ async def test_a_node_that_leaves_is_not_ready_and_serves_what_still_comes(servi
 
 
 async def test_a_client_that_never_finishes_a_head_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("examples.capacity_service.process.node._IDLE_MAX_S", 0.05)
+    monkeypatch.setattr("actorkit.http.hosting.aiohttp_server.IDLE_MAX_S", 0.05)
     async with serving(settings(tmp_path)) as client, asyncio.timeout(10):
         reader, writer = await asyncio.open_connection(*client.node.http_address.split(":"))
         writer.write(b"GET /health/live HT")
@@ -270,36 +300,6 @@ async def test_a_request_on_an_idle_connection_of_a_node_that_closes_is_answered
     assert b"\r\nConnection: close\r\n" in answer
     writer.close()
     await stopping
-
-
-async def test_a_node_that_is_starting_is_live_and_serves_nothing_yet(
-    service: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(service.node, "stage", Stage.STARTING)
-    assert (await service.get("/health/live")).status == 200
-    assert (await service.get("/health/ready")).body["detail"] == "The node is starting. Retry later."
-    for call, body in (("reserve", {"pool_id": "p"}), ("availability", {})):
-        reply = await service.post(call, body)
-        assert (reply.status, reply.problem) == (503, "unavailable")
-
-
-async def test_a_node_whose_name_another_one_has_waits_for_that_to_be_gone_and_says_so(
-    service: Client, tmp_path: Path
-) -> None:
-    await service.pool("p")
-    other = Node(settings(tmp_path))
-    await other.start()
-    try:
-        await until(lambda: "same name" in (other.system.ready or ""))
-        async with aiohttp.ClientSession() as session:
-            client = Client(session, other)
-            assert str(service.node.system.node) in (await client.get("/health/ready")).body["detail"]
-            owners = {shard.owner for shard in await other.system.shards()}
-            assert owners == {str(service.node.system.node)}
-            # What it does not own it can ask for.
-            assert (await client.reserve("p")).status == 200
-    finally:
-        await other.stop()
 
 
 async def test_the_description(service: Client) -> None:

@@ -1,15 +1,16 @@
 """A node starts only if a mistake in its configuration cannot open it to everybody."""
 
+import asyncio
 import json
 
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
-from examples.capacity_service.http.tokens import BearerTokens
+from actorkit.http import Allow
+from actorkit.problems import Problem
+from examples.capacity_service.http.access import Access, BearerTokens
 from examples.capacity_service.process.command_line import main
-from examples.capacity_service.process.node import CannotStart, Node
-from examples.capacity_service.process.settings import Address
 from tests.capacity_service.processes import PROJECT
-from tests.capacity_service.service import settings
 
 
 @pytest.fixture
@@ -17,6 +18,8 @@ def check(tmp_path, monkeypatch, capsys):
     """Return a function that runs ``node --check``, and returns its error, or ``None``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("actorkit.logs.configure", lambda **_: None)
+    monkeypatch.setattr("actorkit.cli.node.run", asyncio.run)
+    monkeypatch.setattr("atexit.register", lambda *_: None)
     (tmp_path / "tokens").write_text("s3cret\n")
 
     def check(*arguments, **variables):
@@ -31,9 +34,7 @@ def check(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:8080", "*:8080", "[::]:8080"])
-def test_a_node_beyond_loopback_needs_tokens_or_a_proxy(check, tmp_path, address):
-    with pytest.raises(CannotStart, match="--http-tokens"):
-        Node(settings(tmp_path, http=Address.parse(address)))
+def test_a_node_beyond_loopback_needs_tokens_or_a_proxy(check, address):
     assert "--http-access proxy" in check("--http", address)
     assert "--http-tokens" in check(ACTORKIT_HTTP=address, ACTORKIT_HTTP_TOKENS="")
     assert check("--http", address, "--http-tokens", "tokens") is None
@@ -43,6 +44,13 @@ def test_a_node_beyond_loopback_needs_tokens_or_a_proxy(check, tmp_path, address
 @pytest.mark.parametrize("address", ["127.0.0.1:8080", "127.0.0.2:8080", "localhost:8080", "[::1]:8080"])
 def test_a_node_on_loopback_needs_no_tokens(check, address):
     assert check("--http", address) is None
+
+
+def test_without_tokens_or_a_proxy_the_application_refuses_other_machines():
+    request = make_mocked_request("POST", "/rpc/pools", {"Host": "localhost"}).clone(remote="192.0.2.1")
+    with pytest.raises(Problem, match="only from its own machine"):
+        Access().check(request)
+    assert isinstance(Access(behind_proxy=True).check(request), Allow)
 
 
 def test_the_file_or_a_variable_can_say_that_a_proxy_authenticates(check, tmp_path):

@@ -7,7 +7,6 @@ import pytest
 
 from examples.capacity_service.http.requests import parse_query
 from examples.capacity_service.process.command_line import cli
-from examples.capacity_service.process.node import CannotStart
 from tests.capacity_service.service import Client, serving, settings
 
 pytestmark = pytest.mark.thorough
@@ -32,7 +31,7 @@ async def test_a_file_or_a_body_in_another_encoding_is_refused(tmp_path: Path, s
     file.write_text("# Zürich\n", encoding)
     with pytest.raises(click.ClickException, match="not UTF-8"):
         configured(file)
-    with pytest.raises(CannotStart, match="not UTF-8"):
+    with pytest.raises(click.ClickException, match="not UTF-8"):
         async with serving(settings(tmp_path, http_tokens=file)):
             pass
     body = '{"pool_id": "p", "capacity": 3, "region": "Zürich"}'.encode(encoding)

@@ -36,6 +36,12 @@ class Ended(NamedTuple):
     out: str
     err: str
 
+    @property
+    def error_line(self) -> str:
+        """The one line of stderr that is no log event."""
+        (line,) = [line for line in self.err.splitlines() if not line.startswith("{")]
+        return line
+
 
 async def run(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None) -> Ended:
     process = await spawn(*arguments, cwd=cwd, env=env)
@@ -88,10 +94,10 @@ async def node(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None)
     try:
         async with asyncio.timeout(START_MAX_S):
             line = (await process.stdout.readline()).decode().split()
-        if len(line) != 3:
+        if line[1:3] != ["runs", "pool,"]:
             pytest.fail(f"it did not start: {(await process.communicate())[1].decode()}")
         async with aiohttp.ClientSession() as session:
-            yield Running(process, line[0], line[2], session)
+            yield Running(process, line[0], line[-1], session)
     finally:
         if process.returncode is None:
             process.kill()
@@ -167,7 +173,6 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
         (["--journal", "postgresql://127.0.0.1:x/x"], "127.0.0.1:x"),
         (["--journal", "postgresql://127.0.0.1:99999/x"], "127.0.0.1:99999"),
         (["--journal", "sqlite:////nowhere/at/all.db"], "/nowhere/at/all.db"),
-        (["--name", "two words"], "name"),
         (["--http-tokens", "missing.txt"], "missing.txt"),
         (["--http-tokens", "empty.txt"], "empty.txt"),
         (["--config", "missing.toml"], "missing.toml"),
@@ -198,7 +203,7 @@ async def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arg
     ended = await run("node", *base, *arguments, cwd=tmp_path)
     assert ended.status != 0
     assert ended.out == ""
-    (line,) = ended.err.splitlines()
+    line = ended.error_line
     assert line.startswith("capacity_service: ")
     assert says in line
     assert not databases(tmp_path) or "--journal" not in arguments
@@ -209,7 +214,7 @@ async def test_a_taken_port(tmp_path: Path) -> None:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         ended = await run("node", "--http", address, cwd=tmp_path)
     assert ended.status != 0
-    (line,) = ended.err.splitlines()
+    line = ended.error_line
     assert address in line
     assert "in use" in line
     assert not databases(tmp_path)
@@ -220,7 +225,7 @@ async def test_a_taken_port_for_other_nodes(tmp_path: Path) -> None:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         ended = await run("node", "--http", "127.0.0.1:0", "--remoting", address, cwd=tmp_path)
     assert ended.status != 0
-    (line,) = ended.err.splitlines()
+    line = ended.error_line
     assert re.search(f"{re.escape(address)}.*other nodes", line)
     assert "in use" in line
 
@@ -232,7 +237,7 @@ async def test_another_number_of_shards_than_the_journal_was_created_with(tmp_pa
         await running.stop()
     ended = await run("node", *common, "--shards", "8", cwd=tmp_path)
     assert ended.status != 0
-    (line,) = ended.err.splitlines()
+    line = ended.error_line
     assert "4" in line
     assert "8" in line
 
@@ -241,7 +246,7 @@ async def test_a_file_that_is_no_journal(tmp_path: Path) -> None:
     (tmp_path / "c.db").write_text("this is not a database, " * 100)
     ended = await run("node", "--http", "127.0.0.1:0", "--journal", "sqlite:///c.db", cwd=tmp_path)
     assert ended.status != 0
-    (line,) = ended.err.splitlines()
+    line = ended.error_line
     assert "c.db" in line
 
 
@@ -427,18 +432,26 @@ async def test_kill_9_loses_nothing_that_was_acknowledged(tmp_path: Path) -> Non
         assert len(granted) <= reserved <= len(granted) + 3 * 4
 
 
-async def test_a_cluster_of_one(tmp_path: Path) -> None:
+async def test_a_cluster_of_one_with_tokens(tmp_path: Path) -> None:
+    (tmp_path / "tokens.txt").write_text("s3cret\n")
     port = free_port()
     if port > 64_000:
         port -= 10_000
-    process = await spawn("cluster", "--nodes", "1", "--base-http", str(port), "--journal", "memory://", cwd=tmp_path)
+    options = ["--nodes", "1", "--base-http", str(port), "--journal", "memory://"]
+    process = await spawn(*options, "--http-tokens", "tokens.txt", cwd=tmp_path)
     assert process.stdout is not None
+    try:
+        async with asyncio.timeout(START_MAX_S), aiohttp.ClientSession() as session:
+            line = (await process.stdout.readline()).decode().split()
+            assert (line[0], line[-1]) == ("n1", f"http://127.0.0.1:{port}")
+            running = Running(process, "n1", line[-1], session)
+            assert (await running.post("availability", {}))[0] == 401
+            assert (await running.post("availability", {}, Authorization="Bearer s3cret"))[0] == 200
+    finally:
+        process.send_signal(signal.SIGINT)
     async with asyncio.timeout(START_MAX_S):
-        line = (await process.stdout.readline()).decode().split()
-    assert line == ["n1", "serves", f"http://127.0.0.1:{port}"]
-    process.send_signal(signal.SIGINT)
-    async with asyncio.timeout(START_MAX_S):
-        await process.communicate()
+        _, err = await process.communicate()
+    assert f"--http-tokens {tmp_path}/tokens.txt" in err.decode()
     assert process.returncode == 0
 
 
@@ -462,8 +475,12 @@ async def test_a_cluster_of_three_forms_on_one_machine_and_stops_on_ctrl_c(tmp_p
     assert process.stdout is not None
     try:
         async with asyncio.timeout(START_MAX_S):
-            lines = [(await process.stdout.readline()).decode().split() for _ in range(3)]
-        assert sorted(lines) == [[f"n{n + 1}", "serves", f"http://127.0.0.1:{first + n}"] for n in range(3)]
+            urls = {}
+            while len(urls) < 3:
+                name, verb, *_, url = (await process.stdout.readline()).decode().split()
+                if verb == "runs":
+                    urls[name] = url
+        assert urls == {f"n{n + 1}": f"http://127.0.0.1:{first + n}" for n in range(3)}
         async with aiohttp.ClientSession() as session, asyncio.timeout(START_MAX_S):
             for number in range(3):
                 url, status = f"http://127.0.0.1:{first + number}/health/ready", 503

@@ -6,7 +6,7 @@ import shlex
 import aiohttp
 import pytest
 
-from examples.capacity_service.http.tokens import BearerTokens
+from examples.capacity_service.http.access import BearerTokens
 from examples.capacity_service.process.local_cluster import _variables
 from tests.capacity_service.service import DOCUMENT, serving, settings
 

@@ -10,11 +10,12 @@ from aiohttp import web
 
 from actorkit._base.ids import shard_of
 from actorkit.cluster import NodeId
+from actorkit.http import served_by
 from bench.http.sale_client import Backend, Balancer, post
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http.hints import OwnerHints, node_token
 from examples.capacity_service.replay import client as replay_client
 from examples.capacity_service.replay.client import ServiceClient
+from examples.capacity_service.replay.hints import OwnerHints
 from tests.capacity_service.service import Client, serving, settings
 from tests.support.waiting import until
 
@@ -88,8 +89,8 @@ async def test_a_node_that_joins_again_knows_itself_as_the_owner(service: Client
 
 
 def test_a_token_depends_on_the_incarnation_and_not_on_the_name() -> None:
-    assert node_token(NodeId("10.0.0.1:8080", "aa")) == node_token(NodeId("other", "aa"))
-    assert node_token(NodeId("n1", "aa")) != node_token(NodeId("n1", "ab"))
+    assert served_by(NodeId("10.0.0.1:8080", "aa")) == served_by(NodeId("other", "aa"))
+    assert served_by(NodeId("n1", "aa")) != served_by(NodeId("n1", "ab"))
 
 
 def test_hints_are_bounded_and_end_with_a_restart() -> None:

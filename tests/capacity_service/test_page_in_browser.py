@@ -12,7 +12,6 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
-from examples.capacity_service.process.settings import Address
 from tests.capacity_service.browser import (
     INSTRUMENTS,
     LAPTOP,
@@ -81,7 +80,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
     (tmp_path / "tokens").write_text(TOKEN)
     port = three_free_ports()
     nodes = [
-        settings(tmp_path, name=name, http=Address("127.0.0.1", port + number), http_tokens=tmp_path / "tokens")
+        settings(tmp_path, name=name, http=f"127.0.0.1:{port + number}", http_tokens=tmp_path / "tokens")
         for number, name in enumerate(("n1", "n2"))
     ]
     async with chromium() as browser, AsyncExitStack() as first, AsyncExitStack() as second:
@@ -176,7 +175,7 @@ async def test_the_page_works_behind_haproxy(tmp_path):
 
 
 async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_the_service(tmp_path):
-    node = settings(tmp_path, http=Address("127.0.0.1", three_free_ports()))
+    node = settings(tmp_path, http=f"127.0.0.1:{three_free_ports()}")
     async with chromium() as browser:
         async with serving(node) as service:
             await service.pool("gpu", 8)
@@ -335,7 +334,7 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         demo = await start("--base-http", str(port))
         terminal = (await demo.stderr.readuntil(b"/console\n")).decode()
         for _ in range(3):
-            assert b" serves " in await demo.stdout.readline()
+            await demo.stdout.readuntil(b" serves ")
         browser = await stack.enter_async_context(chromium())
         page, faults = await open_page(browser, re.search(r"Open (\S+)", terminal)[1])
         await expect(page.locator("#nodes .badge")).to_have_text(["up"] * 3)

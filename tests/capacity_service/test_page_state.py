@@ -115,8 +115,9 @@ async def test_the_pass_does_not_admit_a_foreign_name_for_this_machine(service):
 async def test_only_a_viewer_on_this_machine_gets_the_full_path_of_the_command(tmp_path, session):
     async with serving(settings(tmp_path, program="/clone/.venv/bin/actorkit demo")) as service:
         assert (await state_of(session, service))["program"] == "/clone/.venv/bin/actorkit demo"
-    request = mock.Mock(app={page.PROGRAM: "/clone/.venv/bin/actorkit demo"}, host="localhost:8080", remote="192.0.2.1")
-    assert page._replay(request, None) == {"program": "actorkit demo"}
+    request = mock.Mock(host="localhost:8080", remote="192.0.2.1")
+    state = page.PageState(service.node.system, None, "/clone/.venv/bin/actorkit demo")
+    assert state._replay(request, None) == {"program": "actorkit demo"}
 
 
 async def test_the_state_names_the_role_and_only_the_strongest_gets_paths(tmp_path):

@@ -22,7 +22,7 @@ from examples.capacity_service.http.requests import (
     ReserveRequest,
 )
 from examples.capacity_service.http.times import TIME_WORDS, from_us, parse_time, to_us
-from examples.capacity_service.http.tokens import Token, TokenError, decode_token, encode_token
+from examples.capacity_service.http.tokens import Token, decode_writes, encode_token
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, full_id, is_id, made_part, split_full_id
 from examples.capacity_service.views import Filter
 
@@ -128,7 +128,7 @@ def test_a_time_survives_its_text_and_its_microseconds(moment: datetime) -> None
 def test_a_token_says_which_write_it_stands_for(pool_id: str, version: int) -> None:
     token = encode_token(pool_id, version)
     assert len(token) <= 1024
-    assert decode_token(token) == Token(pool_id, version)
+    assert decode_writes(token) == [Token(pool_id, version)]
 
 
 @given(pool_ids, st.integers(0, 2**63 - 1), st.data())
@@ -137,14 +137,14 @@ def test_a_damaged_token_is_noticed(pool_id: str, version: int, data: st.DataObj
     at = data.draw(st.integers(0, len(token) - 1))
     other = data.draw(st.sampled_from("ABCxyz019-_").filter(lambda c: c != token[at]))
     for damaged in (token[:at] + other + token[at + 1 :], token[:at], token + "A", token + "="):
-        with pytest.raises(TokenError):
-            decode_token(damaged)
+        with pytest.raises(ValueError):  # noqa: PT011 - Base64 has its own messages
+            decode_writes(damaged)
 
 
 @given(st.text(max_size=50) | st.text(ALPHABET, max_size=1100))
 def test_what_is_no_token(text: str) -> None:
-    with pytest.raises(TokenError):
-        decode_token(text)
+    with pytest.raises(ValueError):  # noqa: PT011
+        decode_writes(text)
 
 
 # ---------------------------------------------------------------------------------------------------------- requests

@@ -13,7 +13,6 @@ import pytest
 from actorkit import ActorSystem, Overloaded
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http import routes
 from examples.capacity_service.http.reserve_each import EACH_MAX
 from examples.capacity_service.http.tokens import decode_writes
 from tests.capacity_service.service import Client, Reply, serving, settings
@@ -160,18 +159,14 @@ async def test_an_invalid_request_reserves_nothing(service: Client) -> None:
 
 
 @pytest.mark.thorough
-async def test_items_count_as_requests_in_progress_and_outlive_their_client(service: Client) -> None:
+async def test_items_outlive_their_client(service: Client) -> None:
     await service.pool()
-    with mock.patch.object(routes, "REQUESTS_MAX", 4):
-        assert (await each(service, *[item()] * 5)).problem == "overloaded"
-        with commits_held(service) as appends:
-            request = asyncio.create_task(each(service, *[item()] * 4))
-            await until(lambda: len(appends) == 4)
-            assert (await service.reserve()).problem == "overloaded"
-            request.cancel()
-            await asyncio.wait([request])
-        assert (await service.node.system.get(Pool, "p").describe()).reserved == 4
-        assert statuses(await each(service, *[item()] * 4)) == [200] * 4
+    with commits_held(service) as appends:
+        request = asyncio.create_task(each(service, *[item()] * 4))
+        await until(lambda: len(appends) == 4)
+        request.cancel()
+        await asyncio.wait([request])
+    assert (await service.node.system.get(Pool, "p").describe()).reserved == 4
 
 
 @pytest.mark.thorough

@@ -8,7 +8,7 @@ import pytest
 
 from actorkit.readmodel import View
 from examples.capacity_service.checks.invariants import PoolFacts, check_all_or_nothing
-from examples.capacity_service.http import routes as http
+from examples.capacity_service.http import availability as http
 from examples.capacity_service.http.requests import ITEMS_MAX
 from examples.capacity_service.http.tokens import Token, decode_writes, encode_writes
 from tests.capacity_service.service import Client, Reply, serving, settings

@@ -19,7 +19,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.http import Api
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
-from examples.capacity_service.process.node import Node
 
 SECRET = "hunter2"
 RECORD = json.dumps({"username": "nodes", "password": SECRET, "host": "127.0.0.1", "port": 1})
@@ -149,12 +148,10 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr("atexit.register", lambda *_: None)
     monkeypatch.setattr("actorkit.cli.preflight._is_foreign", lambda host: host == "192.0.2.1")
     monkeypatch.setattr("actorkit.cli.node._serve", AsyncMock())
+    monkeypatch.setattr("actorkit.cli.api_server.ApiServer.bind", lambda _, address: address)
     monkeypatch.setattr("actorkit.cli.node.run", asyncio.run)
     monkeypatch.setattr("actorkit.cli.worker.run", lambda serving: serving.close())
-    demo = "examples.capacity_service.process"
     monkeypatch.setattr("examples.capacity_service.entity.Pool.settings", None)  # A node sets it.
-    monkeypatch.setattr(f"{demo}.command_line.run_until_signal", lambda settings, _: settings)
-    monkeypatch.setattr(f"{demo}.command_line.run_loop", Node)
     built = {}
     construct = ActorSystem.__init__
 
@@ -271,7 +268,7 @@ def test_check_only_warns_of_what_this_machine_lacks(run, key, value, expected):
 )
 def test_a_limit_of_bodies_is_written_like_a_setting(run, monkeypatch, key, value, meant):
     given = []
-    monkeypatch.setattr("actorkit.cli.api_server.Host", lambda system, options: given.append(options))
+    monkeypatch.setattr("actorkit.cli.api_server.Host", lambda system, options, rules: given.append(options))
     monkeypatch.setattr("actorkit.cli.api_server._asgi_server", lambda app, host: None)
     for source in SOURCES:
         assert run((*APPLICATION, "--check"), source, key, value).status == 0

@@ -56,7 +56,8 @@ def test_the_wheel_runs_the_demo_and_a_node_outside_the_checkout(tmp_path: Path)
     port = three_free_ports()
     urls = [f"http://127.0.0.1:{port + number}" for number in range(3)]
     with started([actorkit, "demo", "--base-http", str(port)], home, installed=True) as demo:
-        assert sorted(demo.stdout.readline() for _ in urls) == [f"n{n} serves {url}\n" for n, url in enumerate(urls, 1)]
+        served = (line.split()[-1] for line in demo.stdout if " runs pool, " in line)
+        assert sorted(next(served) for _ in urls) == urls
         hint = shlex.split(next(line for line in demo.stderr if " replay --url " in line))
         assert hint == [actorkit, "demo", "replay", "--url", ",".join(urls)]
         replay = finished([*hint, "--limit", "50"], home, installed=True)

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 PAGE = "../examples/capacity_service/README.md"
 PROGRAM = (PROJECT / "examples" / "capacity_service" / "simple.py").read_text()
-START, BUY, ABANDON = blocks(PAGE, "sh")[-3:]
+START, BUY, ABANDON, START_FULL = blocks(PAGE, "sh")[-4:]
 
 
 def test_the_file_has_under_100_lines():
@@ -25,9 +25,9 @@ def test_the_file_has_under_100_lines():
 
 
 @asynccontextmanager
-async def node(directory, port):
+async def node(directory, port, start=START, probe="/free"):
     """Run the README's command, yield a client, and end the node with ``kill -9``."""
-    _, *arguments = shlex.split(START.replace(":8000", f":{port}"))
+    _, *arguments = shlex.split(start.replace(":8000", f":{port}"))
     environment = {**os.environ, "PYTHONPATH": str(PROJECT), "ACTORKIT_OPERATIONS": "127.0.0.1:0"}
     command = [sys.executable, "-m", "_actorkit_main", *arguments]
     process = await asyncio.create_subprocess_exec(*command, cwd=directory, env=environment)
@@ -37,7 +37,7 @@ async def node(directory, port):
             async def serves():
                 assert process.returncode is None
                 try:
-                    return (await http.get("/free")).is_success
+                    return (await http.get(probe)).is_success
                 except httpx.ConnectError:
                     return False
 
@@ -82,3 +82,14 @@ async def test_a_reader_buys_abandons_a_hold_kills_the_node_and_adds_another(tmp
             assert (await first.post("/gpu/hold", json=body)).status_code == 400
         answers = await asyncio.gather(*(http.post("/gpu/hold", json={"units": 1}) for http in [first, second] * 5))
         assert sorted(answer.status_code for answer in answers) == [200] * 8 + [409] * 2
+
+
+@pytest.mark.slow
+async def test_actorkit_node_serves_the_full_service(tmp_path):
+    port = three_free_ports()
+    url = f"http://127.0.0.1:{port}"
+    async with node(tmp_path, port, f"{START_FULL} --http 127.0.0.1:8000", f"{url}/health/ready") as http:
+        await http.post(f"{url}/rpc/pools", json={"pool_id": "p", "capacity": 2})
+        answer = await http.post(f"{url}/rpc/reserve", json={"pool_id": "p"})
+    assert answer.json()["remaining"] == 1
+    assert answer.headers["Pool-Owner"] == answer.headers["Served-By"]

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from actorkit.journal.sqlite import SqliteJournal
-from examples.capacity_service.http.tokens import decode_token
+from examples.capacity_service.http.tokens import decode_writes
 from tests.capacity_service.service import serving, settings
 from tests.docs.pages import blocks, shell
 
@@ -131,4 +131,4 @@ async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Pat
     assert [pool["pool_id"] for pool in shown["pools"]] == ["gpu-a100", "hotel", "tuesday"]
     gpus = shown["pools"][0]
     assert gpus["remaining"] == 5
-    assert decode_token(token) == ("gpu-a100", gpus["version"])
+    assert decode_writes(token) == [("gpu-a100", gpus["version"])]

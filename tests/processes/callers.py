@@ -12,7 +12,7 @@ from actorkit._base.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.checkers import Recorder, read_contents
-from examples.capacity_service.http.tokens import decode_token
+from examples.capacity_service.http.tokens import decode_writes
 from tests.processes.nodes import NodeProcess, Nodes
 from tests.simulation.judging import judge
 
@@ -148,7 +148,7 @@ class Caller:
         elif told.status in (404, 409):
             details = {name: told.body[name] for name in ("remaining", "requested") if name in told.body}
             if token is not None:
-                details["version"] = decode_token(token).version
+                details["version"] = decode_writes(token)[0].version
             recorder.rejected(number, told.body["type"].rpartition("/")[2], details, at_us=at_us)
         elif told.status in (429, 503):
             recorder.not_executed(number, str(told.body), at_us=at_us)

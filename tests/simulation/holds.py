@@ -19,13 +19,14 @@ from msgspec.structs import replace
 from actorkit import ActorSystem, Rejected, SystemSettings, atomically
 from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.testing import SimulatedClusters
+from actorkit.testing import SimulatedClusters, hosted
 from actorkit.testing.checkers import read_contents
 from actorkit.testing.simulation.randomness import stream
 from examples.capacity_service import changes, domain, entity
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http import routes
-from examples.capacity_service.http.routes import Calls, Stage, application
+from examples.capacity_service.http import availability, routes
+from examples.capacity_service.http.access import Access
+from examples.capacity_service.http.app import application
 from tests.capacity_service.shop import Answer, Shop
 
 _SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=20))
@@ -55,15 +56,13 @@ def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
         await shop.read_last_availability()
         return shop, await read_contents(cluster.world.stored)
 
+    # The host reads a real clock for its metric, and the routes for the times of an order and of ``as_of``.
+    simulated = SimpleNamespace(now=lambda zone: datetime.fromtimestamp(clocks[0].wall_us() / 1e6, zone))
     with (
-        # The routes read real clocks for a metric, and for the times of an order and of ``as_of``.
-        patch.object(routes, "time", SimpleNamespace(perf_counter=lambda: 0.0)),
-        patch.object(
-            routes,
-            "datetime",
-            SimpleNamespace(now=lambda zone: datetime.fromtimestamp(clocks[0].wall_us() / 1e6, zone)),
-        ),
-        patch.object(routes, "_duration_of", lambda *_: SimpleNamespace(observe=lambda _: None)),
+        patch("actorkit.http.visits.perf_counter", lambda: 0.0),
+        patch("actorkit.http.rules._observers", lambda _: None),
+        patch.object(routes, "datetime", simulated),
+        patch.object(availability, "datetime", simulated),
     ):
         shop, contents = clusters.run(story())
     if has_faults:
@@ -76,7 +75,7 @@ class _Balancer:
     def __init__(self, cluster, seed):
         self._cluster = cluster
         self._random = stream(seed, "balancer")
-        self._application = cache(partial(application, deadline_s=5, tokens=None, stage=lambda: Stage.RUNNING))
+        self._application = cache(lambda system: hosted(application(system, Access(behind_proxy=True)), system))
         transport = Mock(is_closing=lambda: False, get_extra_info=lambda *_: None)
         self._connection = {
             "transport": transport,
@@ -107,8 +106,8 @@ class _Balancer:
         match = await app.router.resolve(request)
         request.match_info.update(match)
         request.match_info.route.resource = match.route.resource
-        [middleware] = app.middlewares
-        response = await middleware(request, match.handler)
+        host, own = app.middlewares
+        response = await host(request, partial(own, handler=match.handler))
         if response.status == 500 and self._cluster.world.did["refused_payloads"]:
             # The simulated journal has rejected a write as invalid, so the request was not executed.
             return Answer(503, None)
@@ -257,7 +256,7 @@ MUTATIONS = {
     "shown closing": (_wrapping(entity, "describe", _hiding_closed), "[model]"),
     "answered closing": (_wrapping(Pool, "_change", _changing_without_closed), "[model]"),
     "key of a change": (_wrapping(changes, "_scoped_key", lambda *_: None), "[P3]"),
-    "cursor": (_wrapping(Calls, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
+    "cursor": (_wrapping(availability.Availability, "_page", lambda page, *args: page(*args[:-1], None)), "[pages]"),
     "extension": (_wrapping(Pool, "remind", _keeping_the_first_reminder), "[holds]"),
     "paid order": (_wrapping(domain, "release", _releasing_any), "[model]"),
     "closing time": (_closing_by_reminder, "after the pool's closing time"),

@@ -19,7 +19,6 @@ from examples.capacity_service.answers import (
     ReserveAllAnswer,
     ReserveAnswer,
 )
-from examples.capacity_service.http.hints import NODE_TOKEN_PATTERN, OWNER_HEADER, SERVED_BY_HEADER
 from examples.capacity_service.http.requests import (
     KEY_MAX_CHARS,
     AvailabilityRequest,
@@ -127,6 +126,7 @@ _PROBLEMS: Final = {
     401: "unauthenticated",
     403: "forbidden",
     404: "pool-not-found, slot-not-found or reservation-not-found",
+    408: "request-timeout",
     409: "insufficient-capacity, pool-closed, version-conflict, or reservation-conflict, -released or -expired",
     413: "request-too-large",
     415: "unsupported-media-type",
@@ -144,15 +144,15 @@ def _parameter(place: str, name: str, schema: Json) -> Json:
 
 
 def _token_header(name: str, description: str, *, required: bool) -> Json:
-    schema = {"type": "string", "pattern": NODE_TOKEN_PATTERN}
+    schema = {"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"}
     return {name: {"description": description, "required": required, "schema": schema}}
 
 
 _SERVED_BY: Final = _token_header(
-    SERVED_BY_HEADER, "The opaque token of the node that answered. It changes when the node restarts.", required=True
+    "Served-By", "The opaque token of the node that answered. It changes when the node restarts.", required=True
 )
 _OWNER: Final = _token_header(
-    OWNER_HEADER,
+    "Pool-Owner",
     "A hint: the token of the node that owns the pool, which answers requests about it without a hop. Absent if the "
     "owner is unknown, or the request was rejected before its pool was read.",
     required=False,
@@ -177,12 +177,12 @@ _WRITTEN: Final = {
     _TOKEN["name"]: {"description": _TOKEN["description"], "required": False, "schema": _TOKEN["schema"]}
 }
 _ANY: Final = (400, 401, 403, 500, 503)
-_WRITE: Final = (*_ANY, 413, 415, 422, 429, 504)
+_WRITE: Final = (*_ANY, 408, 413, 415, 422, 429, 504)
 
 _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]], ...]] = (
     ("save_pool", "/rpc/pools", PoolRequest, PoolAnswer, (_KEY,), (*_WRITE, 409)),
     ("reserve", "/rpc/reserve", ReserveRequest, ReserveAnswer, (_KEY,), (*_WRITE, 404, 409)),
-    ("reserve_each", "/rpc/reserve-each", ReserveEachRequest, ReserveEachAnswer, (_KEY,), (*_ANY, 413, 415, 429)),
+    ("reserve_each", "/rpc/reserve-each", ReserveEachRequest, ReserveEachAnswer, (_KEY,), (*_ANY, 408, 413, 415, 429)),
     ("release", "/rpc/release", ReleaseRequest, ReleaseAnswer, (_KEY,), (*_WRITE, 404)),
     ("reserve_all", "/rpc/reserve-all", ReserveAllRequest, ReserveAllAnswer, (_KEY,), (*_WRITE, 404, 409)),
     ("release_all", "/rpc/release-all", ReleaseAllRequest, ReleaseAllAnswer, (_KEY,), (*_WRITE, 404)),
@@ -195,7 +195,7 @@ _CALLS: Final[tuple[tuple[str, str, Any, Any, tuple[Json, ...], tuple[int, ...]]
         AvailabilityRequest,
         AvailabilityAnswer,
         (_TOKEN,),
-        (*_ANY, 413, 415, 429, 504),
+        (*_ANY, 408, 413, 415, 429, 504),
     ),
     # GET /rpc/availability/changes is left out: a tool that calls every route would wait for its endless answer.
     ("get_pool", "/rpc/pools/{pool_id}", None, PoolDescription, (_POOL_ID, *_AT), (*_ANY, 404, 429)),

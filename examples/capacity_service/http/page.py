@@ -17,25 +17,22 @@ from aiohttp import web
 from msgspec import UNSET
 
 from actorkit import ActorSystem
+from actorkit.http import served_by
 from actorkit.operations import is_local, members_of
 from actorkit.readmodel import Changes, View
 from examples.capacity_service.answers import PoolEntry, PoolView
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.http.hints import node_token
+from examples.capacity_service.http.access import BearerTokens, is_loopback
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
 from examples.capacity_service.http.page_search import Searches
-from examples.capacity_service.http.tokens import BearerTokens
 
-__all__ = ["FILES", "PROGRAM", "TOKENS_FILE", "PageState", "serve_file"]
+__all__ = ["FILES", "PageState", "serve_file"]
 
 MAPPED_POOLS: Final = 240
 LATEST_POOLS: Final = 5
 CHANGES_AT_ONCE: Final = 500
 SHARED_S: Final = 0.25
 SUMS: Final = {"capacity": "capacity", "remaining": "remaining", "events": "version"}
-PROGRAM: Final = web.AppKey("program", str)
-"""The command that runs the service in any terminal of this machine."""
-TOKENS_FILE: Final = web.AppKey("tokens_file", Path)
 
 _OWN: Final = Path(__file__).parent / "static"
 _CONSOLE: Final = files("actorkit._node.console") / "static"
@@ -59,30 +56,12 @@ async def serve_file(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=media_type, charset="utf-8", headers=headers)
 
 
-def _replay(request: web.Request, role: str | None) -> dict[str, str]:
-    """Return the parts of the replay's command. Only a viewer who can run it on this machine gets the paths."""
-    app = request.app
-    is_here = not role and is_local(request.host) and is_local(_bracketed(request.remote or ""))
-    parts = {"program": "actorkit demo"}
-    if is_here and PROGRAM in app:
-        parts["program"] = app[PROGRAM]
-    if role is not None:
-        parts["tokens_file"] = "tokens.txt"
-    if is_here and TOKENS_FILE in app:
-        parts["tokens_file"] = shlex.quote(str(app[TOKENS_FILE]))
-    return parts
-
-
-def _bracketed(host: str) -> str:
-    if ":" in host:
-        return f"[{host}]"
-    return host
-
-
 class PageState:
     """Answers ``GET /page/state`` from this node's memory. Only the page may rely on its format."""
 
-    def __init__(self, system: ActorSystem, tokens: BearerTokens | None) -> None:
+    def __init__(self, system: ActorSystem, tokens: BearerTokens | None, program: str) -> None:
+        """``program`` is the command that runs the service in any terminal of this machine."""
+        self._program = program
         self._tokens = tokens
         self._system = system
         self._shared: dict[str, msgspec.Raw] = {}
@@ -121,11 +100,19 @@ class PageState:
             "pools": [self._row(entries[id].value) for id in found.ids if id in entries],
             "matching": found.matching,
             "next": found.next,
-            **_replay(request, role),
+            **self._replay(request, role),
             **self._shared,
         }
         headers = {"Cache-Control": "no-store"}
         return web.Response(body=msgspec.json.encode(state), content_type="application/json", headers=headers)
+
+    def _replay(self, request: web.Request, role: str | None) -> dict[str, str]:
+        """Return the parts of the replay's command. Only a viewer who can run it on this machine gets the paths."""
+        is_here = not role and is_local(request.host) and is_loopback(request.remote or "")
+        parts = {"program": self._program if is_here else "actorkit demo"}
+        if self._tokens is not None:
+            parts["tokens_file"] = shlex.quote(str(self._tokens.file)) if is_here else "tokens.txt"
+        return parts
 
     async def _compute_shared(self) -> None:
         incomplete = self._view.incomplete  # before the totals, so that partial ones never pass for complete
@@ -171,7 +158,7 @@ class PageState:
                 "status": shown.status,
                 "http": shown.http,
                 "operations": shown.operations,
-                "served_by": node_token(member.node),
+                "served_by": served_by(member.node),
                 "pass": page_pass(shown.incarnation),
             }
             for member, shown in zip(members, members_of(members).members, strict=True)

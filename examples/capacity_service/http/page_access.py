@@ -12,9 +12,11 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.capacity_service.http.hints import SERVED_BY_HEADER
+from actorkit import ActorSystem
 
-__all__ = ["content_security_policy", "cors_headers", "is_own_page", "page_pass"]
+__all__ = ["SYSTEM", "add_cors_headers", "content_security_policy", "is_own_page", "page_pass"]
+
+SYSTEM: Final = web.AppKey("system", ActorSystem)
 
 _host_and_port: Final = re.compile(r"([A-Za-z0-9.-]+):[0-9]+").fullmatch
 
@@ -24,26 +26,28 @@ def page_pass(incarnation: str) -> str:
     return "page-" + blake2b(incarnation.encode(), digest_size=16, person=b"page").hexdigest()
 
 
-def is_own_page(request: web.Request, incarnation: str) -> bool:
+def is_own_page(request: web.Request) -> bool:
     """Return whether a request, or its preflight, comes from this host and shows this node's pass."""
     origin = _host_and_port(request.headers.get("Origin", "").removeprefix("http://"))
     host = _host_and_port(request.headers.get("Host", ""))
     if origin is None or host is None or origin[1] != host[1]:
         return False
+    own_pass = page_pass(request.app[SYSTEM].node.incarnation)
     if request.method == "OPTIONS":
-        return page_pass(incarnation) in request.headers.get("Access-Control-Request-Headers", "")
-    return page_pass(incarnation) in request.headers
+        return own_pass in request.headers.get("Access-Control-Request-Headers", "")
+    return own_pass in request.headers
 
 
-def cors_headers(request: web.Request, incarnation: str) -> dict[str, str]:
-    """Return the headers for the response to a request that ``is_own_page`` has accepted."""
-    return {
-        "Access-Control-Allow-Origin": request.headers["Origin"],
-        "Access-Control-Allow-Headers": f"authorization, content-type, idempotency-key, {page_pass(incarnation)}",
-        "Access-Control-Expose-Headers": SERVED_BY_HEADER,
-        "Access-Control-Max-Age": "600",
-        "Cache-Control": "no-store",
-    }
+async def add_cors_headers(request: web.Request, response: web.StreamResponse) -> None:
+    """Let the page read every response, also one with which the node has refused the request."""
+    if "Origin" not in request.headers or not is_own_page(request):
+        return
+    own_pass = page_pass(request.app[SYSTEM].node.incarnation)
+    response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+    response.headers["Access-Control-Allow-Headers"] = f"authorization, content-type, idempotency-key, {own_pass}"
+    response.headers["Access-Control-Expose-Headers"] = "Served-By"
+    response.headers["Access-Control-Max-Age"] = "600"
+    response.headers["Cache-Control"] = "no-store"
 
 
 def content_security_policy(request: web.Request) -> str:

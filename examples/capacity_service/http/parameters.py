@@ -22,10 +22,13 @@ _TAKEN: Final = {
 """The parameters of each route. The other routes take none."""
 
 
-def check_names(request: web.Request, route: str) -> None:
+def check_names(request: web.Request) -> None:
     """Refuse a parameter that the route does not take, and several values where it takes one."""
     query = request.query
-    taken = _TAKEN.get(route, ())
+    resource = request.match_info.route.resource
+    if resource is None:
+        return
+    taken = _TAKEN.get(resource.canonical, ())
     for name, text in query.items():
         if name not in taken:
             if taken:

@@ -48,6 +48,7 @@ __all__ = [
     "ReleaseRequest",
     "ReserveAllRequest",
     "ReserveRequest",
+    "invalid_cursor",
     "or_none",
     "parse_list_query",
     "parse_query",
@@ -326,6 +327,10 @@ def or_none[T](value: T | UnsetType) -> T | None:
     if isinstance(value, UnsetType):
         return None
     return value
+
+
+def invalid_cursor() -> Problem:
+    return Problem(400, "invalid-request", "The cursor is invalid. Send the `next` of an earlier answer.")
 
 
 def _invalid(what: str, error: Exception) -> Problem:

@@ -11,10 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from actorkit.cli.node_options import placed, variable
+from actorkit.cli.node_options import host_and_port, placed, variable
 from actorkit.journal.urls import redact
 from examples.capacity_service.process.program import IN_A_CLONE, Program, without_secret
-from examples.capacity_service.process.settings import Address
 
 __all__ = ["run_local_cluster"]
 
@@ -45,18 +44,19 @@ def _variables() -> str:
     return shown
 
 
-def _operations_address() -> Address:
+def _operations_address() -> str:
     """Return a free address for the operations port. The first node takes it, and the others choose their own."""
+    wanted = variable("ACTORKIT_OPERATIONS") or _OPERATIONS
     with placed("ACTORKIT_OPERATIONS"):
-        wanted = Address.parse(variable("ACTORKIT_OPERATIONS") or _OPERATIONS)
-    family = socket.AF_INET6 if ":" in wanted.host else socket.AF_INET
-    for port in (wanted.port, 0):
-        with suppress(OSError), socket.create_server((wanted.host, port), family=family) as probe:
-            return Address(wanted.host, probe.getsockname()[1])
+        host, wanted_port = host_and_port(wanted)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    for port in (wanted_port, 0):
+        with suppress(OSError), socket.create_server((host, port), family=family) as probe:
+            return f"{wanted.rpartition(':')[0] or host}:{probe.getsockname()[1]}"
     return wanted  # the nodes report what is wrong with it
 
 
-def _things_to_try(program: Program, urls: list[str], operations: Address, processes: dict[str, Process]) -> str:
+def _things_to_try(program: Program, urls: list[str], operations: str, processes: dict[str, Process]) -> str:
     kills = ", ".join(f"kill -9 {process.pid} ({name})" for name, process in processes.items())
     replay = ["replay", "--url", ",".join(urls)]
     tokens = variable("ACTORKIT_HTTP_TOKENS")
@@ -116,16 +116,16 @@ async def run_local_cluster(
         loop.add_signal_handler(signum, pass_on, signum)
     # The nodes have their own process sessions, so they get no SIGHUP when the terminal closes.
     loop.add_signal_handler(signal.SIGHUP, pass_on, signal.SIGTERM)
-    addresses = [Address(_HOST, base_http + number) for number in range(nodes)]
+    addresses = [f"{_HOST}:{base_http + number}" for number in range(nodes)]
     operations = _operations_address()
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
-        commands[name] = ["node", "--name", name, "--http", str(http), "--log-level", log_level]
+        commands[name] = ["node", "--name", name, "--http", http, "--log-level", log_level]
         # Use the environment, because every user of the machine can read a password in a command line.
         environment = {
             **os.environ,
             "ACTORKIT_JOURNAL": _from_anywhere(journal),
-            "ACTORKIT_OPERATIONS": str(operations),
+            "ACTORKIT_OPERATIONS": operations,
         }
         arguments = list(commands[name])
         commands[name] += ["--journal", redact(_from_anywhere(journal))]

@@ -19,7 +19,7 @@ import aiohttp
 import msgspec
 
 from actorkit import RetryBudget
-from examples.capacity_service.http.hints import OWNER_HEADER, SERVED_BY_HEADER, OwnerHints
+from examples.capacity_service.replay.hints import OwnerHints
 
 __all__ = [
     "AvailabilityAnswer",
@@ -290,8 +290,8 @@ class ServiceClient:
                 response.status,
                 await response.read(),
                 float(retry_after) if retry_after.isdigit() else 0.0,
-                response.headers.get(SERVED_BY_HEADER, ""),
-                response.headers.get(OWNER_HEADER, ""),
+                response.headers.get("Served-By", ""),
+                response.headers.get("Pool-Owner", ""),
             )
 
     def _wall(self, perf_s: float | None = None) -> float:

@@ -22,8 +22,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 lazy import uvloop
 
+from examples.capacity_service.http.access import BearerTokens
 from examples.capacity_service.http.requests import ITEMS_MAX
-from examples.capacity_service.http.tokens import BearerTokens
 from examples.capacity_service.options import Seconds
 from examples.capacity_service.replay.bookings import (
     CapacityRule,

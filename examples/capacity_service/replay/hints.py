@@ -7,26 +7,12 @@ hint costs one hop between nodes.
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from functools import lru_cache
-from hashlib import blake2b
 from typing import Final
 
-from actorkit.cluster import NodeId
+__all__ = ["OwnerHints"]
 
-__all__ = ["NODE_TOKEN_PATTERN", "OWNER_HEADER", "SERVED_BY_HEADER", "OwnerHints", "node_token"]
-
-
-OWNER_HEADER: Final = "Pool-Owner"
-SERVED_BY_HEADER: Final = "Served-By"
-NODE_TOKEN_PATTERN: Final = r"^[A-Za-z0-9_-]{1,64}\Z"  # noqa: S105 - not a secret
 POOLS_MAX: Final = 200_000
 """The number of pools whose owners a client remembers; about 250 bytes each."""
-
-
-@lru_cache(maxsize=1_000)
-def node_token(node: NodeId) -> str:
-    """Return a node's token. It depends only on the random incarnation, because the name may be a host's."""
-    return blake2b(node.incarnation.encode(), digest_size=8).hexdigest()
 
 
 class OwnerHints[N: Hashable]:
