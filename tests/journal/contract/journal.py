@@ -350,6 +350,11 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
         recent = await store.recent_keys("pool/a", since_us=30, limit=10)
         assert [(r.key, r.time_us) for r in recent] == [("k1", 80), ("k7", 70), ("k5", 50), ("k3", 30)]
         assert recent[:2] == await store.recent_keys("pool/a", since_us=30, limit=2)
+        for index, record in enumerate(recent):
+            place = record.time_us, record.position
+            assert await store.recent_keys("pool/a", since_us=30, limit=2, before=place) == recent[index + 1 :][:2]
+            place = record.time_us, record.position + 1
+            assert await store.recent_keys("pool/a", since_us=30, limit=1, before=place) == [record]
         assert await store.count_keys("pool/a", since_us=31) == 3
         assert await store.count_keys("pool/a", since_us=0) == 5
         assert await store.count_keys("pool/b", since_us=0) == 0
