@@ -11,6 +11,7 @@ import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, StateActor, applies, command, field
 from actorkit._node.admin import fields, rejections
 from actorkit._node.console.rendering import url
+from actorkit.journal.records import LOG_END
 from actorkit.operations.access import operator_token
 from tests.cli import kit
 from tests.node.console.visitor import Visitor
@@ -155,7 +156,7 @@ async def test_rejections_are_shown_without_events_for_a_state_actor_and_for_a_t
             system.get(Budget, "x").spend(1), system.get(Budget, "y").spend(101), idempotency_key="t"
         )
     assert re.search(r"rejected: The budget .*\n +by spend in transaction", await history("history-budget/y"))
-    assert "rejected: history-used-up" in await history("history-budget/x")
+    assert "aborted by history-budget/y: The budget is <used> up." in await history("history-budget/x")
 
 
 @pytest.mark.thorough
@@ -179,7 +180,7 @@ async def test_the_console_shows_rejections_among_the_events(system):
     await asyncio.gather(*[spend(budget, **{f"many{number}": 50}) for number in range(30)])
     crowded = await page("history-budget/acme")
     assert crowded.count("history-used-up") == 20
-    assert "more rejections" in crowded
+    assert "Earlier rejections" in crowded
     await spend(system.get(Bench, "park"), a=101, b=1)
     assert "The bench is full." in await page("history-bench/park")
 
@@ -204,3 +205,19 @@ async def test_the_cost_of_a_history_grows_like_its_output(system, monkeypatch):
     assert costs[1] < 12 * costs[0]
     assert "together" not in await history("history-budget/200", "--changes")
     assert "together" not in await history("history-budget/2000", "--last", "20")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("journal", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+async def test_paging_finds_each_rejection_once_however_many_calls_lie_between(system, monkeypatch):
+    monkeypatch.setattr(rejections, "_CALLS_AT_ONCE", 3)
+    cents = [101, 101, 101, 101, 101, 0, 0, 0, 0, 0, 0, 0, 0, 101, 0, 101, 0, 0, 0, 0, 0, 0, 0]
+    budget = system.get(Budget, "acme")
+    await asyncio.gather(*[spend(budget, **{str(key): each}) for key, each in enumerate(cents)])
+    found = []
+    before = LOG_END
+    while before is not None:
+        page = await rejections.rejections_before(system.store, "history-budget/acme", before, limit=2, calls_max=6)
+        found += [int(record.key) for record in page.records]
+        before = page.rest
+    assert sorted(found) == [0, 1, 2, 3, 4, 13, 15]

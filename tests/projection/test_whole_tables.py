@@ -16,6 +16,7 @@ from actorkit.cli.serving import CommandSystem
 from actorkit.errors import Unavailable
 from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.database import admin
+from actorkit.projection.database.kept import STATE
 from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.tools import rebuilding
@@ -319,7 +320,8 @@ async def test_a_replaced_version_has_no_lag_and_no_dead_letters(system, url):
 
 
 @on_sqlite
-async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url):
+async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url, monkeypatch):
+    monkeypatch.setattr("actorkit._node.console.lag._PROBE_S", 0)
     clock = MovableClock()
     clock.skip(days=-1)
     async with ActorSystem("memory://", shards=2, entities=[Box], clock=clock) as system:
@@ -327,8 +329,14 @@ async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url):
         await run(system, url, edited(1))
         await system.get(Box, "a").put(1)
         (database,) = await LagWatch(system.store, lambda: [tables.engine]).read()
-        await tables.engine.dispose()
         assert [each.status for each in database.projections] == ["stalled"]
+        # Only the version that is being built needs a process.
+        async with tables.engine.begin() as db:
+            shown = (await db.execute(sa.select(STATE))).one()._asdict()
+            await db.execute(sa.insert(STATE).values(shown | {"version": 2, "shown": False, "state": "filling"}))
+        (database,) = await LagWatch(system.store, lambda: [tables.engine]).read()
+        await tables.engine.dispose()
+        assert [each.status for each in database.projections] == ["being replaced", "stalled"]
 
 
 @on_sqlite

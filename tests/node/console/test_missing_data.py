@@ -24,7 +24,7 @@ from actorkit._node.console.tree import brief
 from actorkit.journal.archive import archive_journal
 from actorkit.limits import Limit, Rule
 from actorkit.testing.systems import ALONE
-from tests.node.console.bank import ConAccount
+from tests.node.console.bank import ConAccount, con_queue
 from tests.node.console.kit import reaches
 from tests.node.console.visitor import Visitor, links
 from tests.replication.kit import cli
@@ -35,6 +35,8 @@ pytestmark = pytest.mark.thorough
 
 EMPTY = [{}, [], "", 0, False, None]
 KEEP = timedelta(days=1)
+UNREADABLE = set()
+"""Names at which a shelf's replay fails, as after a deploy with a bug."""
 
 
 class GapPut(Event):
@@ -48,6 +50,7 @@ class Shelf(State):
 
     @applies(GapPut)
     def put(self, event: GapPut) -> None:
+        assert UNREADABLE.isdisjoint(event.values)
         self.values, self.padding = event.values, "x" * event.padding
 
 
@@ -227,7 +230,7 @@ async def test_a_trace_names_the_archive_only_where_it_may_hide_commands(journal
         assert (await read_lineage(system.store, "con-account/ann/3")).notes == []
         (note,) = (await read_lineage(system.store, "con-account/ann/2")).notes
         assert "archive is not searched" in note
-        assert note in (await Visitor(system).get(url("/trace", of="con-account/ann/2"))).text
+        assert note.replace("`", "") in (await Visitor(system).get(url("/trace", of="con-account/ann/2"))).text
         for page in (url("/trace", of="old"), url("/search", q="old")):
             assert "has an archive, which is not searched" in (await Visitor(system).get(page)).text
     assert f"Note: {note}" in (await cli("trace", "con-account/ann/2", "--journal", journal)).stdout
@@ -370,3 +373,59 @@ async def test_lists_and_searches_that_are_cut_off_say_so(monkeypatch):
             "Only 1 of the pending messages and reminders of con-account/ann were searched.",
             "Only the oldest 1 dead letters were searched.",
         ]
+
+
+async def test_a_what_if_can_drop_the_event_that_breaks_the_replay(tmp_path):
+    async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2, operations="127.0.0.1:0") as system:
+        for name in "first", "breaks", "last":
+            await system.get(GapShelf, "s").put({name: 1})
+        UNREADABLE.add("breaks")
+        try:
+            visitor = Visitor(system)
+            assert "The stored event 2 raises" in (await visitor.get(url("/what-if", id="gap-shelf/s"))).text
+            assert "State after the edits" in (await visitor.get(url("/what-if", id="gap-shelf/s", drop=2))).text
+        finally:
+            UNREADABLE.clear()
+
+
+async def test_show_more_shows_more_of_a_trace_until_the_command_line_must(tmp_path, monkeypatch):
+    monkeypatch.setattr("actorkit._node.console.pages.trace._EVENTS", 2)
+    monkeypatch.setattr("actorkit._node.console.pages.trace._MORE_EVENTS", 4)
+    async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2, operations="127.0.0.1:0") as system:
+        with actorkit.context(request="many"):
+            for id in "abcde":
+                await system.get(ConAccount, id).deposit(1)
+        visitor = Visitor(system)
+        first = await visitor.get(url("/trace", of="many"))
+        assert "2 commands" in first.text
+        more = await visitor.get(links(first, "Show more<")[0])
+        assert "4 commands" in more.text
+        assert "actorkit trace --limit" in more.text
+
+
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
+async def test_a_large_count_skips_the_search_for_deleted_entities_and_says_so(request, tmp_path, monkeypatch, engine):
+    journal = f"sqlite:///{tmp_path}/j.db"
+    if engine == "postgres":
+        server = request.getfixturevalue("postgres")
+        journal = f"{server.url}&schema={server.new_schema()}"
+    async with ActorSystem(journal, shards=2, operations="127.0.0.1:0") as system:
+        for id in "abc":
+            await system.get(ConAccount, id).deposit(1)
+        await system.get(ConAccount, "a").close()
+        assert await system.store.browser.count_streams() == {"con-account": 2}
+        for module in f"journal.{engine}.browsing", "_node.admin.entities":
+            monkeypatch.setattr(f"actorkit.{module}.COUNTED_EXACTLY_MAX", 2)
+        assert "con-account up to 3" in (await Visitor(system).get(url())).text
+
+
+async def test_a_paused_run_that_holds_a_permit_is_marked(tmp_path):
+    async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2, operations="127.0.0.1:0") as system:
+        for id in "ab":
+            await system.get(con_queue, id).start("tenant")
+            await reaches(system.get(con_queue, id), "waiting")
+        await system.get(con_queue, "a").pause()
+        await reaches(system.get(con_queue, "a"), "paused")
+        visitor = Visitor(system)
+        assert "con_queue/a paused It keeps its permit" in (await visitor.get(url("/limit", name="con-desk"))).text
+        assert "a paused run has a permit" in (await visitor.get(url("/limits"))).text

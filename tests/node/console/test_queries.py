@@ -2,7 +2,8 @@
 
 import asyncio
 import random
-from collections import Counter, deque
+from collections import Counter
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
@@ -194,24 +195,31 @@ async def test_the_clusters_activity_adds_up_nodes_and_remembers_one_that_has_go
     assert list(activity.nodes) == ["a"]
 
 
-def test_a_projection_is_stalled_only_if_it_is_behind_and_does_not_move(monkeypatch):
-    looks = deque([(0, 10, 0), (100, 10, 5), (110, 10, 9), (131, 10, 9), (140, 15, 4), (300, 19, 0)])
-    monkeypatch.setattr("actorkit._node.console.lag.time", SimpleNamespace(monotonic=lambda: looks[0][0]))
-    watch, seen = LagWatch(None, list), []
-    while looks:
-        _, position, behind = looks[0]
-        watched = watch._look("db", ProjectionRow("p", 1, "complete", True, position, 0, ""), Lag(behind, None))
+def test_a_stall_counts_from_the_oldest_waiting_record_unless_the_projection_moves(monkeypatch):
+    now = SimpleNamespace(s=0)
+    clock = SimpleNamespace(monotonic=lambda: now.s, time=lambda: now.s)
+    monkeypatch.setattr("actorkit._node.console.lag.time", clock)
+    watch = LagWatch(None, list)
+
+    def look(at_s, *, position, behind, oldest_s, state="complete"):
+        now.s = at_s
+        lag = Lag(behind, datetime.fromtimestamp(oldest_s, UTC) if behind else None)
+        watched = watch._look("db", ProjectionRow("p", 1, state, True, position, 0, ""), lag)
         watch._watched = {("db", "p", 1): watched}
-        seen.append((watched.status, watched.trend))
-        looks.popleft()
-    assert seen == [
-        ("running", ""),
-        ("running", ""),
-        ("running", "growing"),
-        ("stalled", "growing"),
-        ("running", "shrinking"),
-        ("running", ""),
-    ]
+        return watched.status, watched.trend
+
+    assert look(0, position=10, behind=0, oldest_s=0) == ("running", "")
+    assert look(100, position=10, behind=5, oldest_s=95) == ("running", "")
+    assert look(110, position=10, behind=9, oldest_s=95) == ("running", "growing")
+    # Other shards move, but not the one with the oldest record.
+    assert look(126, position=12, behind=9, oldest_s=95) == ("stalled", "growing")
+    assert look(140, position=17, behind=4, oldest_s=96) == ("running", "shrinking")
+    # It has moved while nobody looked, and then stopped.
+    assert look(900, position=30, behind=1, oldest_s=200) == ("stalled", "")
+    assert look(905, position=0, behind=31, oldest_s=1, state="filling")[0] == "catching up"
+    assert look(930, position=9, behind=22, oldest_s=1, state="filling")[0] == "catching up"
+    assert look(955, position=9, behind=22, oldest_s=1, state="filling")[0] == "catching up"
+    assert look(961, position=9, behind=22, oldest_s=1, state="filling")[0] == "stalled"
 
 
 async def test_viewers_share_a_result_for_longer_the_slower_its_query_is(monkeypatch):

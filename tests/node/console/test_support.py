@@ -257,7 +257,7 @@ async def test_a_bulk_action_in_the_console_streams_its_progress(desk, monkeypat
     monkeypatch.setattr("actorkit._node.console.pages.run_actions._PROGRESS_RUNS", 2)
     await asyncio.gather(*(desk.start(f"bulk-{n}", batch="console") for n in range(5)))
     answer = await desk.visitor.post("/runs/action", await desk.form("terminate", attribute="batch=console"))
-    assert "0 of 5 runs 2 of 5 runs 4 of 5 runs Runs 5 runs terminated" in answer.text
+    assert re.search("0 of 5 runs .* 2 of 5 runs .* 4 of 5 runs .* Runs 5 runs terminated", answer.text)
     assert "Content-Security-Policy" in answer.headers
 
 
@@ -366,3 +366,10 @@ async def test_reindex_makes_runs_from_before_the_index_searchable(desk, monkeyp
     assert await desk.listed("--attribute", "age=early") == ["early-2", "early-1"]
     await reaches(waiting, "waiting")
     assert "0 indexed" in await desk.runs("reindex")
+
+
+async def test_filters_trim_spaces_unless_an_attribute_has_them(desk):
+    await desk.start("trimmed", shelf="top")
+    await desk.start("spaced", shelf="low ")
+    assert "desk_order/trimmed" in await desk.text("/runs", attribute=" shelf = top ")
+    assert "desk_order/spaced" in await desk.text("/runs", attribute="shelf=low ")

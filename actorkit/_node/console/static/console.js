@@ -131,7 +131,7 @@ const rowOf = (box) => `${box.form.id} ${box.form.elements.database?.value} ${bo
 
 function keepTicks() {
   const ticks = rowBoxes(document).filter((box) => box.checked).map(rowOf);
-  history.replaceState({ ticks }, "");
+  history.replaceState({ ...history.state, ticks }, "");
   if (byId("selected")) byId("selected").textContent = `${ticks.length.toLocaleString("en")} run${ticks.length === 1 ? "" : "s"}`;
 }
 
@@ -143,6 +143,14 @@ function restoreTicks() {
 
 // A refresh would give the form a new idempotency key, so a second click would act again.
 document.addEventListener("submit", () => byId("live")?.setAttribute("aria-pressed", "false"));
+
+// Back leads to a form that looks unsent, and that has a new idempotency key.
+document.addEventListener("submit", ({ target }) => {
+  if (byId("sent") && byId("main").contains(target)) history.replaceState({ ...history.state, isSent: true }, "");
+});
+addEventListener("pageshow", () => {
+  if (byId("sent")) byId("sent").hidden = !history.state?.isSent;
+});
 
 document.addEventListener("DOMContentLoaded", () => {
   for (const button of document.querySelectorAll("#theme, [data-back], [data-select]")) button.hidden = false;
