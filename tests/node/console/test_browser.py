@@ -217,7 +217,7 @@ async def one_run_is_signalled_cancelled_terminated_and_rewound(bank, page):
 
     button = await open_form(ORDER, "Signal")
     await button.click()
-    await expect(page.get_by_role("alert")).to_contain_text("got `null` - at `$.by`")
+    await expect(page.get_by_role("alert")).to_contain_text("got null - at $.by")
     await page.get_by_role("button", name="Go back").click()
     await page.get_by_label("Value as JSON").fill('{"by": "Zoë"}')
     await button.click()

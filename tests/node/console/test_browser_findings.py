@@ -41,7 +41,7 @@ async def an_edited_handler_leaves_nothing_that_needs_attention(site, page):
         await start(site, name, "fixed")
         await site.is_up(name, *others)
         await site.system.get(ConAccount, name).deposit(1)
-    await site.sign_in("n1")
+        await site.sign_in("n1")
     await shows(site, "/projections", "replaced")
     await expect(page.get_by_role("row", name="con_totals version 2")).to_contain_text("readers see this")
     await expect(page.get_by_role("row", name="con_totals version 2")).to_contain_text("Built because")
@@ -134,15 +134,26 @@ async def a_bulk_action_says_that_its_node_has_died(site, page):
     await page.screenshot(path=screenshots(site.directory) / "interrupted.png")
 
 
-async def dead_nodes_own_nothing(site, page):
+async def the_last_node_owns_nothing_after_its_death(site, page):
+    """No client is left either, which would remove the node."""
+
+    async def owners():
+        listed = json.loads((await command("shards", "--json", "--journal", site.journal)).stdout)
+        return {shard["owner"].partition("#")[0] for shard in listed["shards"]}
+
+    async def owns_all():
+        return await owners() == {"n3"}
+
+    await start(site, "n3", "fixed")
+    await until(owns_all)
+    site.nodes["n3"].process.kill()
     await site.start("console", "_actorkit_main", "console", "--journal", site.journal, "--listen", "127.0.0.1:0")
     await site.sign_in("console")
     assert "No node is running" in await page.locator("main").inner_text()
     await site.go("/cluster")
     assert "4 shards, 4 without an owner" in await page.locator("main").inner_text()
     await site.look("cluster")
-    listed = json.loads((await command("shards", "--json", "--journal", site.journal)).stdout)
-    assert [shard["owner"] for shard in listed["shards"]] == [""] * 4
+    assert await owners() == {""}
 
 
 async def test_the_console_finds_what_has_happened_and_raises_no_false_alarm(postgres, tmp_path):
@@ -163,7 +174,7 @@ async def test_the_console_finds_what_has_happened_and_raises_no_false_alarm(pos
                 a_what_if_keeps_a_long_text_and_an_infinite_number,
                 back_after_a_fork_says_that_the_form_was_sent,
                 a_bulk_action_says_that_its_node_has_died,
-                dead_nodes_own_nothing,
             ):
                 await step(site, site.page)
                 assert faults == [], step.__name__
+        await the_last_node_owns_nothing_after_its_death(site, site.page)
