@@ -208,3 +208,21 @@ async def test_a_pool_without_a_value_stops_no_search_and_no_stream_of_the_other
         assert found.body["incomplete"] is True
         assert await client.pool_ids(pool_ids=["good"]) == ["good"]
         assert (await client.post("availability", {"pool_ids": ["bad"]})).status == 500
+
+
+async def test_a_stream_for_a_long_stay_reports_only_pools_with_room_in_every_night(service: Client) -> None:
+    nights = [f"n{night}" for night in range(20)]
+    free = dict.fromkeys(nights, 1)
+    await service.post("pools", {"pool_id": "free", "slots": free})
+    await service.post("pools", {"pool_id": "full", "slots": free | {"n2": 0}})
+    async with aiohttp.ClientSession() as session:
+        stream = await follow(session, service, f"?min_remaining=1&slots={','.join(nights)}")
+        await stream.current()
+        assert list(stream.pools) == ["free"]
+        await service.post("pools", {"pool_id": "full", "region": "eu"})
+        await service.reserve("free", slots=["n2"])
+        gone = await stream.next()
+        assert (gone.name, gone.data) == ("gone", {"pool_id": "free"})
+        await service.post("pools", {"pool_id": "full", "slots": {"n2": 1}})
+        await stream.next()
+        assert list(stream.pools) == ["full"]
