@@ -9,7 +9,6 @@ from actorkit._base.serialization.public_json import encode
 from actorkit.errors import ConfigurationError
 from actorkit.http.access import Grant, granted
 from actorkit.http.exchange import PRIVATE, Exchange
-from actorkit.http.failures import problem_of
 from actorkit.http.keys import key_of
 from actorkit.http.run_owners import start_owned, status_if_owned
 from actorkit.http.streams import StreamEvent, data_field, problem_event
@@ -19,6 +18,8 @@ from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.reference import RunReference
 
 _WRITES_PER_TURN: Final = 8
+_GRANTS_MAX: Final = 100
+"""A WebSocket may authorize each of its messages."""
 
 
 async def authorize[T](check: Callable[[T], object], request: T) -> Caller:
@@ -43,7 +44,8 @@ async def authorize[T](check: Callable[[T], object], request: T) -> Caller:
         )
     grant = await granted(check, request)
     ambient.set(with_user(ambient.get(), grant.allow.recorded_user))
-    visit.grants += (grant,)
+    if len(visit.grants) < _GRANTS_MAX:
+        visit.grants += (grant,)
     return Caller(visit, grant)
 
 
@@ -108,7 +110,8 @@ class Caller:
         """Answer with server-sent events: `return await caller.stream(events())`.
 
         The stream has the heartbeats and limits of `ApiSettings`. It ends when the client leaves, when the node stops,
-        and when `check`, called again, gives another answer. The generator is then cancelled and closed.
+        and when any `check` of the request, called again, gives another answer. The generator is then cancelled and
+        closed.
 
         Args:
             events: Yields values to send as JSON, `StreamEvent`s, or lists of `StreamEvent`s to send in one write. The
@@ -118,10 +121,11 @@ class Caller:
             The response of aiohttp or Starlette, which the route must return.
         """
         streams = self._visit.node.own_streams
+        others = [grant for grant in self._visit.grants if grant is not self._grant]
 
         async def send(exchange: Exchange) -> None:
             async with aclosing(events):
-                await streams.serve(exchange, PRIVATE, self._grant, self._chunks(events))
+                await streams.serve(exchange, PRIVATE, self._grant, self._chunks(events), other_grants=others)
 
         return await self._visit.stream(send)
 
@@ -137,7 +141,7 @@ class Caller:
                     await asyncio.sleep(0)
         except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
             where = f"the stream {getattr(events, '__qualname__', '')}"
-            yield problem_event(problem_of(error, where, self._visit.node.rules.statuses, wrote=False, keyed=False))
+            yield problem_event(self._visit.problem_of(error, where))
 
 
 def _encoded(item: Any) -> bytes:

@@ -12,7 +12,7 @@ from actorkit.errors import ActorkitError, OutcomeUnknown
 from actorkit.http.access import Grant
 from actorkit.http.current import ServingNode, serving_node
 from actorkit.http.exchange import TOKEN_HEADER, Exchange
-from actorkit.http.failures import problem_of
+from actorkit.http.failures import TryAgain, problem_of
 from actorkit.http.owners import add_owner_hint
 from actorkit.http.rules import NO_RULES
 from actorkit.persistence.calls import Call
@@ -56,6 +56,9 @@ class Visit(ABC):
     @abstractmethod
     async def stream(self, send: Callable[[Exchange], Awaitable[None]]) -> Any:
         """Return the framework's response for a stream that ``send`` writes."""
+
+    async def drop_stalled_client(self) -> None:  # noqa: B027 - aiohttp's exchange has the connection itself
+        """Break off a connection whose client does not read. An ASGI server would keep it for ever."""
 
     def end(self) -> None:
         """Stop watching. A task of the request may outlive it."""
@@ -111,7 +114,12 @@ class Visit(ABC):
         problem = problem_of(error, where, self.node.rules.statuses, wrote=True, keyed=is_keyed)
         if not is_expected(error):
             problem.detail = _IN_PART
-        if isinstance(error, Problem) or not problem.retryable or not self._record.may_have_written:
+        is_from_route = isinstance(error, Problem) and not isinstance(error, TryAgain)
+        # The record counts every call of a run, even for its status.
+        may_have_written = bool(self._keys) and self._record.may_have_written
+        if is_from_route or not problem.retryable or not may_have_written:
+            return problem
+        if is_keyed and isinstance(error, TryAgain):
             return problem
         if is_keyed:
             return Problem.of(OutcomeUnknown(where, "one of its calls has failed"), keyed=True)

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import pydantic
 import pytest
-from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, PositiveInt, create_model
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, PositiveInt, create_model
 
 from actorkit._base.serialization.public_json import encode
 from actorkit._base.serialization.signatures import Signature
@@ -213,3 +213,22 @@ def test_ignoring_unknown_fields_drops_none_that_a_member_of_a_union_has():
     body = json.dumps({"value": {"held": {"volts": 1, "amperes": 2.0, "new": 3}}}).encode()
     arguments = body_of(take).read(body, ApiSettings(ignore_unknown_fields=True))
     assert arguments["value"].held == Wide(volts=1, amperes=2)
+    with pytest.raises(Problem, match="amperes: expected integer"):
+        body_of(take).read(body.replace(b"2.0", b'"2"'), ApiSettings(ignore_unknown_fields=True))
+
+
+def test_ignoring_unknown_fields_drops_none_that_a_validator_reads():
+    def from_old_firmware(sent):
+        return Beat(sent["volts"] + sent.get("kilovolts", 0) * 1_000)
+
+    def take(value: Annotated[Beat, BeforeValidator(from_old_firmware)]) -> None: ...
+
+    body = b'{"value": {"volts": 1, "kilovolts": 2}, "new": 3}'
+    assert body_of(take).read(body, ApiSettings(ignore_unknown_fields=True)) == {"value": Beat(2_001)}
+
+
+def test_an_ignored_field_is_not_blamed_for_a_wrong_value():
+    def take(value: PositiveInt) -> None: ...
+
+    with pytest.raises(Problem, match="greater than 0"):
+        body_of(take).read(b'{"new": 3, "value": -1}', ApiSettings(ignore_unknown_fields=True))

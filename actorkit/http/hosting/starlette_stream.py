@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from actorkit.http.asgi import AsgiExchange, Message, Receive, Send
@@ -13,8 +14,8 @@ class EventResponse(Response):
     def __init__(self, stream: Callable[[Exchange], Awaitable[None]]) -> None:
         self._stream = stream
         self.status_code = 200
-        self.background = None
-        self.raw_headers = []
+        self.background: BackgroundTask | None = None
+        self.raw_headers: list[tuple[bytes, bytes]] = []
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:

@@ -12,6 +12,7 @@ from prometheus_client import REGISTRY
 import actorkit
 from actorkit import Run, State, StateActor, command, errors, workflow
 from actorkit.http import Allow, ApiSettings, StreamEvent, authorize, configure_routes, current_system, read_your_writes
+from actorkit.http.hosting.host import Host
 from actorkit.problems import Problem
 from actorkit.testing import hosted
 from tests.http.hosting.applications import Item, api_of, served
@@ -52,6 +53,10 @@ class Bikes:
 
     async def answer(self, name, request, value, respond):
         caller = await authorize(self.check, request)
+        if value == "guarded":
+            caller = await authorize(lambda _: Allow("ann"), request)
+        if value == "written":
+            await self.add(caller, 1)
         if name == "stream":
             return await caller.stream(self.events(value))
         return respond(await getattr(self, name)(caller, value))
@@ -66,6 +71,14 @@ class Bikes:
         await self.add(caller, 1)
         if keys == "some":
             await current_system().get(Item, "tea").add(1)
+        raise errors.Unavailable("hosted-item/jam", "its node is down")
+
+    async def write_and_read(self, caller, _):
+        await self.add(caller, 1)
+        return await self.stock(caller, "tea")
+
+    async def watch_and_lose(self, caller, id):
+        await caller.run(hosted_ride, id)
         raise errors.Unavailable("hosted-item/jam", "its node is down")
 
     async def context(self, caller, _):
@@ -86,6 +99,12 @@ class Bikes:
         try:
             while kind == "endless":
                 yield "x" * 100_000
+            if kind == "large":
+                yield "x" * 10_000_000
+                return
+            if kind == "lose":
+                await current_system().get(Item, "tea").add(1)
+                raise errors.Unavailable("hosted-item/jam", "its node is down")
             if kind == "all":
                 yield {"free": 3}
                 yield [StreamEvent(1, "dock", "7"), StreamEvent("a\u2028b")]
@@ -113,6 +132,16 @@ def with_fastapi(bikes):
     @app.post("/bikes/{name}/{value}")
     async def route(name: str, value: str, request: Request):
         return await bikes.answer(name, request, value, lambda answer: answer)
+
+    return app
+
+
+def with_middleware(bikes):
+    app = with_fastapi(bikes)
+
+    @app.middleware("http")
+    async def pass_on(request, call_next):
+        return await call_next(request)
 
     return app
 
@@ -195,6 +224,29 @@ async def test_a_request_that_has_written_is_retryable_only_if_each_write_has_it
 
 
 @pytest.mark.thorough
+async def test_no_problem_of_the_library_invites_a_second_write(serving, system, monkeypatch):
+    async def stay_behind(*_, **__):
+        raise TimeoutError
+
+    monkeypatch.setattr(type(system.view(Item.stock)), "caught_up", stay_behind)
+    async with serving(settings=ApiSettings(user_streams_max=1)) as node:
+        assert (await post(node.http, "stock/tea", ANN))[0] == 503
+        assert (await post(node.http, "write_and_read/-", ANN | {"Idempotency-Key": "k-1"}))[0] == 503
+        assert (await post(node.http, "write_and_read/-", ANN))[1]["retryable"] is False
+        async with node.http.post("/bikes/stream/lose", headers=BOB) as response:
+            assert '"retryable":false' in await response.text()
+        async with node.http.post("/bikes/stream/quiet", headers=ANN):
+            assert (await post(node.http, "stream/written", ANN))[1]["retryable"] is False
+
+
+@pytest.mark.thorough
+async def test_reading_a_run_is_no_write(serving):
+    async with serving() as node:
+        await post(node.http, "start/r-1", ANN)
+        assert (await post(node.http, "watch_and_lose/r-1", ANN))[0] == 503
+
+
+@pytest.mark.thorough
 async def test_a_busy_node_answers_unshed_paths(serving, system, monkeypatch):
     async def refuse(*_):
         raise errors.Overloaded("a queue", limit=1, setting="a setting")
@@ -236,10 +288,48 @@ async def test_a_quiet_stream_has_heartbeats_and_a_limit_and_ends(serving, bikes
 
 
 @pytest.mark.thorough
-async def test_a_stream_ends_if_its_client_stops_reading(serving, bikes):
-    settings = ApiSettings(heartbeat_s=0.01, stalled_s=0.05)
-    async with serving(settings=settings) as node, node.http.post("/bikes/stream/endless", headers=ANN):
+async def test_a_stream_ends_with_any_check_of_its_request(serving, bikes):
+    settings = ApiSettings(reauthorize_s=0.05)
+    async with serving(settings=settings) as node, node.http.post("/bikes/stream/guarded", headers=ANN):
+        del bikes.users["ann"]
+        await until(lambda: "closed" in bikes.happened)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("framework", [with_aiohttp, with_fastapi, with_middleware])
+async def test_a_stream_and_its_connection_end_if_the_client_stops_reading(framework, bikes, system, monkeypatch):
+    monkeypatch.setattr("actorkit.http.asgi.POLL_S", 0.05)
+    sockets = []
+    monkeypatch.setattr(Host, "begin_stream", lambda *given: sockets.append(given[-1].get_extra_info("socket")))
+    app = framework(bikes)
+    configure_routes(app, settings=ApiSettings(heartbeat_s=0.01, stalled_s=0.05))
+    async with served(app, system) as node, node.http.post("/bikes/stream/endless", headers=ANN):
         await until(lambda: bikes.happened == ["closed"])
+        await until(lambda: sockets[0].fileno() == -1)
+
+
+@pytest.mark.thorough
+async def test_a_slow_client_gets_the_end_of_a_stream(serving, bikes, monkeypatch):
+    monkeypatch.setattr("actorkit.http.asgi.POLL_S", 0.001)
+    async with serving() as node, node.http.post("/bikes/stream/large", headers=ANN) as response:
+        received = 0
+        while part := await response.content.read(4_096):
+            received += len(part)
+            await asyncio.sleep(0)
+    assert received > 10_000_000
+
+
+@pytest.mark.thorough
+async def test_the_metric_has_the_prefix_of_an_included_router(bikes, system):
+    from fastapi import FastAPI  # noqa: PLC0415
+
+    app = FastAPI()
+    app.include_router(with_fastapi(bikes).router, prefix="/v2")
+    configure_routes(app)
+    async with served(app, system) as node:
+        await node.http.post("/v2/bikes/add/1", headers=ANN)
+    labels = {"method": "POST", "route": "/v2/bikes/{name}/{value}", "status": "200"}
+    assert REGISTRY.get_sample_value("actorkit_http_request_duration_seconds_count", labels) == 1
 
 
 def test_an_event_cannot_forge_another():
@@ -305,12 +395,14 @@ async def test_no_way_in_leaves_cycles(way, units, bikes, system):
     async with served(app, system) as node:
         reader, writer = await asyncio.open_connection(*node.address.split(":"))
         await send(3)
+        garbage = []
         gc.collect()
         gc.disable()
         try:
-            await send(100)
-            garbage = gc.collect()
+            for _ in range(2):  # One round may also collect the remains of an earlier test.
+                await send(100)
+                garbage.append(gc.collect())
         finally:
             gc.enable()
             writer.close()
-    assert garbage < 100
+    assert min(garbage) < 100
