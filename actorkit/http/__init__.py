@@ -6,8 +6,8 @@ Start with `Api` in `api.py`, which takes a request from `routes.py`, `runs.py`,
 and `file_budget.py` limits them.
 
 `hosting` serves a user's own application in `actorkit node`. `rules.py` has what that adds to all routes, `visits.py`
-applies it to one request, and `callers.py` gives a route its user. They share `access.py`, `keys.py`, `run_owners.py`,
-`owners.py` and `streams.py` with the generated routes.
+applies it to one request, `metric.py` counts that, and `callers.py` gives a route its user. They share `access.py`,
+`keys.py`, `run_owners.py`, `owners.py` and `streams.py` with the generated routes.
 """
 
 from actorkit.http.access import Allow, ApiCall

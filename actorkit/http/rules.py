@@ -1,20 +1,17 @@
 """`configure_routes`: what the host adds to all routes of one application."""
 
-from collections.abc import Callable, Collection, Mapping
-from functools import cache, lru_cache
-from http import HTTPMethod
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import msgspec
-lazy from prometheus_client import Histogram
 
 from actorkit.errors import ConfigurationError
 from actorkit.http.failures import checked_statuses
+from actorkit.http.metric import RequestMetric, registered_metric
 from actorkit.http.owners import OWNER_HEADER
 from actorkit.http.settings import ApiSettings
 
 _ATTRIBUTE: Final = "__actorkit_routes__"
-_SERIES_CACHED_MAX: Final = 1_000
 
 
 class Rules(msgspec.Struct, frozen=True):
@@ -23,8 +20,7 @@ class Rules(msgspec.Struct, frozen=True):
     statuses: Mapping[str, int] = {}
     write_tokens: bool = False
     owner_header: str | None = None
-    observer_of: Callable[[str, str, int], Callable[[float], None]] | None = None
-    """Returns the function that records a request's duration, by method, route and status."""
+    metric: RequestMetric | None = None
     unshed: frozenset[str] = frozenset()
     settings: ApiSettings = ApiSettings()
 
@@ -60,10 +56,10 @@ def configure_routes(
     """
     if isinstance(unshed, str):
         raise ConfigurationError(f"unshed is the string {unshed!r}. Give a list, such as [{unshed!r}].")
-    observer_of = None
+    registered = None
     if metric is not None:
-        observer_of = _observers(metric)
-    rules = Rules(checked_statuses(statuses), write_tokens, owner_header, observer_of, frozenset(unshed), settings)
+        registered = registered_metric(metric)
+    rules = Rules(checked_statuses(statuses), write_tokens, owner_header, registered, frozenset(unshed), settings)
     try:
         vars(app)[_ATTRIBUTE] = rules  # aiohttp warns of ``setattr``.
     except TypeError:
@@ -79,20 +75,3 @@ def rules_of(*apps: object) -> Rules:
         if isinstance(rules, Rules):
             return rules
     return NO_RULES
-
-
-@cache
-def _observers(name: str) -> Callable[[str, str, int], Callable[[float], None]]:
-    description = "The time from a request's headers to those of its response, in seconds."
-    try:
-        histogram = Histogram(name, description, ("method", "route", "status"))
-    except ValueError as error:
-        raise ConfigurationError(f"The metric {name!r} cannot be registered: {error}. Give another name.") from None
-
-    @lru_cache(maxsize=_SERIES_CACHED_MAX)
-    def observer_of(method: str, route: str, status: int) -> Callable[[float], None]:
-        if method not in HTTPMethod:  # A client must not be able to create series.
-            method = "other"
-        return histogram.labels(method, route, status).observe
-
-    return observer_of

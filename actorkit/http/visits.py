@@ -1,16 +1,16 @@
 """`Visit`: one request of a user's application, from its admission to the headers of its response. Does no I/O."""
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from time import perf_counter
 from typing import Any, Final
 
 from actorkit._base.ids import PersistenceId
 from actorkit._base.write_tokens import Block, Record, Writes, current_block
 from actorkit.errors import ActorkitError, OutcomeUnknown
 from actorkit.http.access import Grant
-from actorkit.http.current import ServingNode, serving_node
+from actorkit.http.current import ServingNode
 from actorkit.http.exchange import TOKEN_HEADER, Exchange
 from actorkit.http.failures import TryAgain, problem_of
 from actorkit.http.owners import add_owner_hint
@@ -43,13 +43,13 @@ class Visit(ABC):
     def __init__(self, node: ServingNode, headers: Mapping[str, str]) -> None:
         self.node = node
         self.headers = headers
-        self._begun_s = perf_counter()
+        self._loop = asyncio.get_running_loop()
+        self._begun_s = self._loop.time()
         self._keys: list[str | None] = []
         """The key of each write."""
         self._record = Record()
         self._block = Block(self._record, None)
         self._block.on_call = self._note_call
-        serving_node.set(node)
         current_block.set(self._block)
         current_visit.set(self)
 
@@ -100,8 +100,8 @@ class Visit(ABC):
             if self._entity is not None and not self._has_other_entities:
                 owner = system.region.owner_of(self._entity)
             add_owner_hint(headers, system.node, owner, rules.owner_header)
-        if rules.observer_of is not None:
-            rules.observer_of(method, route, status)(perf_counter() - self._begun_s)
+        if rules.metric is not None:
+            rules.metric.observe(method, route, status, self._loop.time() - self._begun_s)
         return headers
 
     def problem_of(self, error: Exception, where: str) -> Problem:

@@ -56,11 +56,9 @@ def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
         await shop.read_last_availability()
         return shop, await read_contents(cluster.world.stored)
 
-    # The host reads a real clock for its metric, and the routes for the times of an order and of ``as_of``.
+    # The routes read a real clock for the times of an order and of ``as_of``.
     simulated = SimpleNamespace(now=lambda zone: datetime.fromtimestamp(clocks[0].wall_us() / 1e6, zone))
     with (
-        patch("actorkit.http.visits.perf_counter", lambda: 0.0),
-        patch("actorkit.http.rules._observers", lambda _: None),
         patch.object(routes, "datetime", simulated),
         patch.object(availability, "datetime", simulated),
     ):

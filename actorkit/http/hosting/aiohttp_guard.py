@@ -30,7 +30,8 @@ class _Visit(Visit):
 
     def __init__(self, request: web.Request, host: Host) -> None:
         self.task: asyncio.Task[Any] | None = host.begin_request()
-        super().__init__(host, joined_headers(request))
+        # Only a client's tokens may come in several headers.
+        super().__init__(host, joined_headers(request) if host.rules.write_tokens else request.headers)
         self._request = request
         self._content = request.content
         self._host = host
