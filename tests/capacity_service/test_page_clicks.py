@@ -39,6 +39,13 @@ COUNT_COMMANDS = """() => {
     window.commands = 0;
     window.tamper = (url, send, init) => { commands += init.method === "POST"; };
 }"""
+DELAY_REPLIES = """() => {
+    const gate = Promise.withResolvers();
+    window.deliver = gate.resolve;
+    window.tamper = (url, send, init) => {
+        if (init.method === "POST") return send().then((reply) => gate.promise.then(() => reply));
+    };
+}"""
 CLICK_ALL = """() => {
     const buttons = document.querySelectorAll(":is(#pools, .rows) button");
     for (const button of buttons) button.click();
@@ -77,6 +84,8 @@ async def test_only_the_panel_sells_and_a_second_click_or_key_sends_nothing(tmp_
         await page.keyboard.press("Enter")
         assert await page.evaluate("commands") == 0
         await page.screenshot(path=tmp_path / "sale.png")
+        await page.get_by_label("Units", exact=True).press("Enter")
+        assert await page.evaluate("commands") == 0
 
         # The second click or key comes before the reply, and the third one after it.
         await offer(page, "pool-05")
@@ -178,6 +187,33 @@ async def test_the_panel_never_shows_old_numbers_as_live(tmp_path, size):
         await expect(page.locator("#panel").get_by_text("Disconnected")).to_be_in_viewport()
         await expect(slots).not_to_have_css("filter", "none")
         await page.screenshot(path=tmp_path / "disconnected.png")
+        assert faults == []
+
+
+async def test_a_slow_reply_loses_nothing_that_was_entered_meanwhile(tmp_path):
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        await service.pool("gpu")
+        page, faults = await open_page(browser, service.base)
+        await page.evaluate(DELAY_REPLIES)
+        await offer(page, "gpu")
+        await click(page, "Reserve")
+        await offer(page, "gpu", 3, hold_s=600)
+        await page.evaluate("deliver()")
+        await expect(page.locator("#message")).to_contain_text("Reserved 1 unit")
+        await expect(page.locator("#choice")).to_have_text("3 units of gpu")
+        await expect(page.locator("#sell")).to_have_text("Hold")
+        await close_panel(page)
+
+        async def is_saved():
+            typed = await page.get_by_label("Region (optional)").input_value()
+            return (await service.get("/rpc/pools/gpu")).body["region"] == typed
+
+        await page.evaluate(DELAY_REPLIES)
+        await page.get_by_label("Id", exact=True).fill("gpu")
+        for region in "north", "south":
+            await page.get_by_label("Region (optional)").fill(region)
+            await press(page, "Save pool")
+            await until(is_saved)
         assert faults == []
 
 

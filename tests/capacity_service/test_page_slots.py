@@ -149,6 +149,16 @@ async def test_a_choice_of_slots_stays_what_the_visitor_chose(tmp_path):
         assert await taken(service, "gpu") == {"h8": 1, "h9": 1, "h10": 1, "h11": 1}
         await close_panel(page)
 
+        for pool_id, first, missing, last in (
+            ("a100", "a100-h9", "a100-h10", "a100-h11"),
+            ("inn", "night-2032-02-28", "night-2032-02-29", "night-2032-03-01"),
+        ):
+            await service.post("pools", {"pool_id": pool_id, "slots": {first: 1, last: 1}})
+            await press(page, f"Choose {pool_id}")
+            await choose(page, first, last)
+            await expect(page.locator("#choice")).to_contain_text(f"{missing} is not on sale")
+            await close_panel(page)
+
         # A ticket type and its hall are no range.
         await page.get_by_label("Id", exact=True).fill("show")
         await page.get_by_label("Slots, each").fill("vip=2, stalls, hall=500")
@@ -192,6 +202,8 @@ async def test_a_range_takes_the_slots_between_its_ends_in_time(tmp_path):
     as_added = {
         "months": ["aug-31", "sep-1", "oct-1"],
         "hours": ["11am", "1pm", "9pm"],
+        "half-hours": ["0900", "0930", "1000"],
+        "weeks": ["2030-08-03", "2030-08-10", "2030-08-17"],
         "days": ["31.08.2030", "01.09.2030", "02.09.2030"],
     }
     added_backwards = {"times": ["9:30", "10:00", "10:30"], "dates": ["2030-08-31", "2030-09-01", "2030-09-02"]}

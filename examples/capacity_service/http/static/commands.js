@@ -55,8 +55,9 @@ async function send(command) {
 }
 
 // An impatient visitor clicks again while the page still says "Trying to…".
+// Two saves can differ in more than `what` says, and the form repeats one with the same body.
 export function start(what, call, body) {
-  if ([...sending].some((each) => each.what === what)) return;
+  if ([...sending].some((each) => (call === "pools" ? each.body === body : each.what === what))) return;
   const command = { what, call, body, key: randomId() };
   undecided.push(command);
   send(command);

@@ -39,8 +39,7 @@ function parseLabels(text) {
 function expand(text) {
   const ends = text.split(/\s+to\s+/);
   if (ends.length !== 2) return [text];
-  // A wrong date must not pass for a numbered id.
-  const ids = idsFrom(...ends, /^(?!\d{4}-\d\d-\d\d$)(.*?)(\d{1,9})$/);
+  const ids = idsFrom(...ends);
   if (!ids) throw new Mistake("Write a range with dates that exist, as in 2030-08-01 to 2030-08-31, or as hour-1 to hour-24.");
   if (!ids.length) throw new Mistake("A range of slots must not end before it starts.");
   return ids;

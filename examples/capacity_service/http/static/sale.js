@@ -6,7 +6,7 @@ import { $, count, drawRows, number, set } from "./drawing.js";
 import { readPool } from "./nodes.js";
 import { openPanel, subject } from "./panel.js";
 import { reserve } from "./reservations.js";
-import { byNumbers, describeSpan, idsFrom, inOrder } from "./slot_ids.js";
+import { byNumbers, describeSpan, idsFrom, inOrder, isCounted } from "./slot_ids.js";
 
 const RESERVATION_SLOTS_MAX = 366;
 const BARS_MAX = 120;
@@ -146,7 +146,7 @@ export function openSale(id) {
 function chooseRange(...ends) {
   const ids = slots.map((slot) => slot.id);
   const places = ends.map((id) => ids.indexOf(id)).filter((index) => index >= 0);
-  const series = idsFrom(...ends.toSorted(byNumbers));
+  const series = isCounted(ids) ? idsFrom(...ends.toSorted(byNumbers)) : null;
   if (ends.every((id) => series?.includes(id)) || series?.length > RESERVATION_SLOTS_MAX) chosen = series;
   else chosen = ids.slice(Math.min(...places), Math.max(...places) + 1);
 }
@@ -174,16 +174,25 @@ function chooseEnd({ target: select }) {
   drawChoice();
 }
 
-$("sale").onsubmit = (event) => {
-  event.preventDefault();
+function wantedSale() {
   const wanted = { pool_id: poolId, quantity: $("units").valueAsNumber };
   if (chosen.length) wanted.slots = chosen;
   if ($("seconds").value) wanted.hold_s = $("seconds").valueAsNumber;
-  reserve(wanted);
+  return wanted;
+}
+
+$("sale").onsubmit = (event) => {
+  event.preventDefault();
+  reserve(wantedSale());
 };
+// Enter in a field, a list or the checkbox would sell a choice that is only half made.
+$("sale").onkeydown = (event) => {
+  if (event.key === "Enter" && !event.target.matches("button")) event.preventDefault();
+};
+// A late reply leaves a choice that the visitor has made since.
 commands.addEventListener("answered", ({ detail: { body, answer } }) => {
-  const hasSold = answer.status === 200 && body.quantity && body.pool_id === poolId;
-  if (hasSold) clearSale();
+  const isSameChoice = JSON.stringify({ ...wantedSale(), reservation_id: body.reservation_id }) === JSON.stringify(body);
+  if (answer.status === 200 && isSameChoice) clearSale();
   if (subject?.sale) drawChoice();
 });
 $("slots").onclick = ({ target }) => target.closest("button") && choose(target.closest("button").key);

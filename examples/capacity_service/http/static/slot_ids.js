@@ -5,11 +5,13 @@ import { count, number } from "./drawing.js";
 export const SLOTS_MAX = 1000;
 export const DAY_MS = 86_400_000;
 const NAMED_MAX = 10;
+const DATED = /^(.*)(\d{4}-\d\d-\d\d)$/;
+const NUMBERED = /^(.*?)(\d{1,9})$/;
 const SORTABLE = /^\D*(\d+\D*|\d\d?:\d\d.*|\d{4}\D.*)$/;
 
 export const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
 export const dateText = (ms) => new Date(ms).toISOString().slice(0, 10);
-const isDate = (id) => /^\d{4}-\d\d-\d\d$/.test(id) && !Number.isNaN(Date.parse(id)) && dateText(Date.parse(id)) === id;
+const isDate = (id) => !Number.isNaN(Date.parse(id)) && dateText(Date.parse(id)) === id;
 
 // Sorting finds the order of time only among ids that differ in nothing but one number, hh:mm, or a date with its year
 // first. Other ids, such as mon, 9am, aug-31 or 31.08.2030, keep the pool's order, or a range would take wrong slots.
@@ -20,14 +22,20 @@ export function inOrder(byId = {}) {
   return ids.map((id) => ({ id, ...byId[id] }));
 }
 
-// Returns the ids from one date or numbered id to another, or null for other ids. It stops beyond a pool's limit.
-export function idsFrom(first, last, numbered = /^(\D*)(\d{1,9})$/) {
-  const series = (from, to, idOf) => Array.from({ length: Math.min(to - from, SLOTS_MAX) + 1 }, (_, index) => idOf(from + index));
-  if (isDate(first) && isDate(last)) return series(Date.parse(first) / DAY_MS, Date.parse(last) / DAY_MS, (day) => dateText(day * DAY_MS));
-  const [from, to] = [numbered.exec(first), numbered.exec(last)];
+// Returns the ids between two that differ only in a date or a number at their end, or null for other ids.
+// It stops beyond a pool's limit.
+export function idsFrom(first, last) {
+  const pattern = DATED.test(first) || DATED.test(last) ? DATED : NUMBERED;
+  const [from, to] = [pattern.exec(first), pattern.exec(last)];
   if (!from || from[1] !== to?.[1]) return null;
-  return series(Number(from[2]), Number(to[2]), (value) => from[1] + String(value).padStart(from[2].length, "0"));
+  const series = (start, end, textOf) => Array.from({ length: Math.min(end - start, SLOTS_MAX) + 1 }, (_, index) => from[1] + textOf(start + index));
+  if (pattern === NUMBERED) return series(Number(from[2]), Number(to[2]), (value) => String(value).padStart(from[2].length, "0"));
+  if (!isDate(from[2]) || !isDate(to[2])) return null;
+  return series(Date.parse(from[2]) / DAY_MS, Date.parse(to[2]) / DAY_MS, (day) => dateText(day * DAY_MS));
 }
+
+// Whether the ids count in ones, apart from holes. Times such as 0900 and 0905 do not, nor do the first days of weeks.
+export const isCounted = (ids) => ids.slice(1).some((id, index) => idsFrom(...[ids[index], id].sort(byNumbers))?.length <= 5);
 
 export const describeSpan = (ids) => (ids.length > 3 ? `${count(ids.length, "slot")} from ${ids[0]} to ${ids.at(-1)}` : ids.join(", "));
 
