@@ -10,6 +10,7 @@ from sqlalchemy.orm import registry
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, writes
+from actorkit._node.admin.cluster import MemberWatch
 from actorkit._node.admin.projections import dead_letters, list_projections, projection_lags, resolve_dead_letters
 from actorkit._node.console.lag import LagWatch
 from actorkit.cli.serving import CommandSystem
@@ -315,7 +316,7 @@ async def test_a_replaced_version_has_no_lag_and_no_dead_letters(system, url):
         assert (await projection_lags(tables.engine, system.store))["totals", 1].records == 0
         assert await dead_letters(tables.engine) == []
         assert await resolve_dead_letters(tables.engine, None, "retry") == 0
-        (database,) = await LagWatch(system.store, lambda: [tables.engine]).read()
+        (database,) = await LagWatch(system.store, lambda: [tables.engine], MemberWatch(system.store).members).read()
         assert [each.status for each in database.projections] == ["replaced", "running"]
 
 
@@ -328,13 +329,13 @@ async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url, 
         tables = Projections(system, url, [edited(1)])
         await run(system, url, edited(1))
         await system.get(Box, "a").put(1)
-        (database,) = await LagWatch(system.store, lambda: [tables.engine]).read()
+        (database,) = await LagWatch(system.store, lambda: [tables.engine], MemberWatch(system.store).members).read()
         assert [each.status for each in database.projections] == ["stalled"]
         # Only the version that is being built needs a process.
         async with tables.engine.begin() as db:
             shown = (await db.execute(sa.select(STATE))).one()._asdict()
             await db.execute(sa.insert(STATE).values(shown | {"version": 2, "shown": False, "state": "filling"}))
-        (database,) = await LagWatch(system.store, lambda: [tables.engine]).read()
+        (database,) = await LagWatch(system.store, lambda: [tables.engine], MemberWatch(system.store).members).read()
         await tables.engine.dispose()
         assert [each.status for each in database.projections] == ["being replaced", "stalled"]
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 from collections import Counter
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -11,13 +12,14 @@ import pytest
 from actorkit import ActorSystem
 from actorkit._base.ids import shard_of
 from actorkit._node.admin import cluster
-from actorkit._node.admin.cluster import ClusterActivity, percentile
+from actorkit._node.admin.cluster import ClusterActivity, MemberWatch, percentile
 from actorkit._node.admin.entities import read_timeline
 from actorkit._node.admin.projections import Lag, ProjectionRow
 from actorkit._node.admin.replaying import Replayer
 from actorkit._node.admin.what_if import Edit, what_if
 from actorkit._node.console import caching
 from actorkit._node.console.lag import LagWatch
+from actorkit._node.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import Append, NewEvent
@@ -27,7 +29,9 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.operations.activity import SAMPLE_S, Sample
 from actorkit.operations.members import MemberView
 from actorkit.persistence.declaration import entity_type_of
-from tests.node.console.bank import ConAccount
+from actorkit.projection import Projections
+from tests.node.console.bank import ConAccount, ConTotals
+from tests.node.console.visitor import Visitor, links
 
 pytestmark = pytest.mark.thorough
 
@@ -199,7 +203,7 @@ def test_a_stall_counts_from_the_oldest_waiting_record_unless_the_projection_mov
     now = SimpleNamespace(s=0)
     clock = SimpleNamespace(monotonic=lambda: now.s, time=lambda: now.s)
     monkeypatch.setattr("actorkit._node.console.lag.time", clock)
-    watch = LagWatch(None, list)
+    watch = LagWatch(None, list, None)
 
     def look(at_s, *, position, behind, oldest_s, state="complete"):
         now.s = at_s
@@ -220,6 +224,45 @@ def test_a_stall_counts_from_the_oldest_waiting_record_unless_the_projection_mov
     assert look(930, position=9, behind=22, oldest_s=1, state="filling")[0] == "catching up"
     assert look(955, position=9, behind=22, oldest_s=1, state="filling")[0] == "catching up"
     assert look(961, position=9, behind=22, oldest_s=1, state="filling")[0] == "stalled"
+
+
+async def test_a_table_that_is_behind_is_stalled_at_once_if_no_node_runs(tmp_path, monkeypatch):
+    monkeypatch.setattr("actorkit._node.console.lag._PROBE_S", 0)
+    journal = f"sqlite:///{tmp_path}/journal.db"
+
+    async def status(store):
+        (database,) = await LagWatch(store, lambda: [tables.engine], MemberWatch(store).members).read()
+        return database.projections[0].status
+
+    async with ActorSystem(journal, shards=2, operations="") as system:
+        async with Projections(system, f"sqlite:///{tmp_path}/tables.db", [ConTotals]) as tables:
+            pass
+        await system.get(ConAccount, "ann").deposit(1)
+        assert await status(system.store) == "running"
+    store = journal_from_url(journal)
+    await store.open(2)
+    try:
+        assert await status(store) == "stalled"
+    finally:
+        await store.close()
+        await tables.engine.dispose()
+
+
+async def test_paging_finds_each_rejection_once_among_calls_of_the_same_time(tmp_path, monkeypatch):
+    monkeypatch.setattr("actorkit._node.console.pages.rejections._SEARCHED_CALLS", 200)
+    async with ActorSystem(f"sqlite:///{tmp_path}/journal.db", shards=2, operations="127.0.0.1:0") as system:
+        account = system.get(ConAccount, "ann")
+        calls = [account.withdraw.options(idempotency_key=f"w{n}")(999, f"item-{n}") for n in range(120)]
+        calls += [account.deposit.options(idempotency_key=f"d{n}")(1) for n in range(250)]
+        await asyncio.gather(*calls, return_exceptions=True)
+        visitor = Visitor(system)
+        found = []
+        following = [url("/rejections", id="con-account/ann")]
+        while following:
+            page = await visitor.get(following[0])
+            found += re.findall(r"rejected not enough for item-(\d+)", page.text)
+            following = links(page, "Earlier rejections")
+        assert sorted(map(int, found)) == list(range(120))
 
 
 async def test_viewers_share_a_result_for_longer_the_slower_its_query_is(monkeypatch):

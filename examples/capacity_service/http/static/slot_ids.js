@@ -35,7 +35,7 @@ export function idsFrom(first, last) {
 }
 
 // Whether the ids count in ones, apart from holes. Times such as 0900 and 0905 do not, nor do the first days of weeks.
-export const isCounted = (ids) => ids.slice(1).some((id, index) => idsFrom(...[ids[index], id].sort(byNumbers))?.length <= 5);
+export const isCounted = (ids) => ids.toSorted(byNumbers).some((id, index, all) => index > 0 && idsFrom(all[index - 1], id)?.length <= 5);
 
 export const describeSpan = (ids) => (ids.length > 3 ? `${count(ids.length, "slot")} from ${ids[0]} to ${ids.at(-1)}` : ids.join(", "));
 
