@@ -19,7 +19,8 @@ from actorkit.persistence.calls import Call
 from actorkit.problems import Problem
 
 _IN_PART: Final = "A part of the request may have been executed. Check the current state before you retry it."
-_KEYS_MAX: Final = 1_000
+_COMMANDS_MAX: Final = 100
+"""A request with this many commands counts as one that has written without a key."""
 
 current_visit: Final[ContextVar[Visit | None]] = ContextVar("actorkit_visit", default=None)
 
@@ -45,10 +46,8 @@ class Visit(ABC):
         self.headers = headers
         self._loop = asyncio.get_running_loop()
         self._begun_s = self._loop.time()
-        self._keys: list[str | None] = []
-        """The key of each write."""
-        self._record = Record()
-        self._block = Block(self._record, None)
+        self._commands: list[Call[Any]] = []
+        self._block = Block(None, None)
         self._block.on_call = self._note_call
         current_block.set(self._block)
         current_visit.set(self)
@@ -64,13 +63,15 @@ class Visit(ABC):
         """Stop watching. A task of the request may outlive it."""
         self._block.record = None
         self._block.on_call = None
+        self._commands.clear()
         for grant in self.grants:
             grant.request = None  # A middleware may have stored the caller in the request.
 
     def read_token(self) -> None:
         """Raise ``InvalidToken`` now, before the route can write."""
         if self.node.rules.write_tokens:
-            self._writes = Writes([self.headers.get(TOKEN_HEADER, "")], self._record)
+            self._block.record = Record()
+            self._writes = Writes([self.headers.get(TOKEN_HEADER, "")], self._block.record)
 
     @property
     def token(self) -> str | None:
@@ -85,15 +86,15 @@ class Visit(ABC):
             self._entity = call.pid
         if kind.is_transaction or call.pid != self._entity:
             self._has_other_entities = True
-        if kind.writes and len(self._keys) < _KEYS_MAX:
-            self._keys.append(call.key)
+        if kind.writes and len(self._commands) < _COMMANDS_MAX:
+            self._commands.append(call)
 
     def respond(self, method: str, route: str, status: int) -> dict[str, str]:
         """Count the request, and return the headers that its response gets unless it has them."""
         rules = self.node.rules
         system = self.node.system
         headers: dict[str, str] = {}
-        if self._writes is not None and self._record.has_entries:
+        if self._writes is not None and self._writes.has_new_entries:
             headers[TOKEN_HEADER] = self._writes.token
         if rules.owner_header is not None and system.is_running:
             owner = None
@@ -115,8 +116,7 @@ class Visit(ABC):
         if not is_expected(error):
             problem.detail = _IN_PART
         is_from_route = isinstance(error, Problem) and not isinstance(error, TryAgain)
-        # The record counts every call of a run, even for its status.
-        may_have_written = bool(self._keys) and self._record.may_have_written
+        may_have_written = len(self._commands) == _COMMANDS_MAX or any(map(_may_have_written, self._commands))
         if is_from_route or not problem.retryable or not may_have_written:
             return problem
         if is_keyed and isinstance(error, TryAgain):
@@ -129,14 +129,22 @@ class Visit(ABC):
         """Return whether the request has written, and only with keys that a retry would have too."""
         sent = self.headers.get("Idempotency-Key")
         has_opted_in = bool(self.scoped_key) or self.node.rules is not NO_RULES
-        if not (sent and has_opted_in and 0 < len(self._keys) < _KEYS_MAX):
+        if not (sent and has_opted_in and 0 < len(self._commands) < _COMMANDS_MAX):
             return False
-        return all(key is not None and self._is_derived(key, sent) for key in self._keys)
+        return all(call.key is not None and self._is_derived(call.key, sent) for call in self._commands)
 
     def _is_derived(self, key: str, sent: str) -> bool:
         if self.scoped_key and self.scoped_key in key:
             return True
         return key == sent or key.endswith((f":{sent}", f"/{sent}"))
+
+
+def _may_have_written(call: Call[Any]) -> bool:
+    """Return False only for a command that has failed without an effect."""
+    future = getattr(call, "future", None)
+    if future is None or not future.done() or future.cancelled():
+        return True
+    return call.has_reply or call.in_doubt or call.handler.is_of_run
 
 
 def is_expected(error: BaseException | None) -> bool:
