@@ -1,7 +1,7 @@
 """Stops a reader that would pass events which retention has removed, until an operator accepts the loss.
 
-Retention waits for no reader. Say that a sink is paused for longer than ``keep_deleted``, and an order is paid and
-deleted meanwhile. The sink then finds a gap in place of the payment, and stops before that gap. It stores the journal's
+Retention waits for no reader. Say that a sink is paused for longer than ``keep``, and an order is paid
+meanwhile. The sink then finds a gap in place of the payment, and stops before that gap. It stores the journal's
 heads of that moment. ``admin.accept_loss`` turns them into the positions up to which removed events are passed.
 
 A new reader begins with such positions. A new version does not, because readers have seen those events.
@@ -10,6 +10,7 @@ A new reader begins with such positions. A new version does not, because readers
 from collections.abc import Mapping, Sequence
 
 from actorkit.journal.protocols import Store
+from actorkit.journal.records import STORED_STATE_TYPE
 from actorkit.journal.removal import gaps_in
 from actorkit.persistence.extension.stream_starts import Deleted
 from actorkit.projection.database.kept import EVENTS_REMOVED, Accepted
@@ -35,7 +36,7 @@ class Losses:
 
     async def check(self, pages: Sequence[Page], cursors: Mapping[int, Cursor], *, is_built: bool) -> None:
         """Raises ``BrokenLog`` if an event that the reader needs is gone. ``cursors`` are the stored ones."""
-        if self._output.deletes_rows:
+        if not self._output.may_miss_events:
             return
         for type in sorted(self._output.expiring & self._output.sources.types.keys()):
             for page in pages:
@@ -54,18 +55,18 @@ class Losses:
         if page.shard not in self._holes_after:
             return 0
         prefix = f"{type}/"
-        deletions = [
-            each for each in page.records if each.type == Deleted.event_name and each.stream.startswith(prefix)
-        ]
+        starts = {STORED_STATE_TYPE}
+        if not self._output.deletes_rows:
+            starts.add(Deleted.event_name)
+        deletions = [each for each in page.records if each.type in starts and each.stream.startswith(prefix)]
         if not deletions and not _has_holes(page):
             return 0
         note = await read_removed(self._store, type, page.shard)
         missed = [0]
         if _has_holes(page):
             handled = self._output.sources.names
-            missed += [
-                at for name, at in note.positions.items() if prefix + name in handled and at > page.after.position
-            ]
+            positions = note.outlived if self._output.deletes_rows else note.positions
+            missed += [at for name, at in positions.items() if prefix + name in handled and at > page.after.position]
         unnoted = await trimmed(
             self._store, [each for each in deletions if not note.first <= each.position <= note.last]
         )

@@ -134,7 +134,7 @@ class Retirement:
     async def _only_copy(self, state: sa.Row[Any], old: sa.Row[Any]) -> str:
         """Returns the reason if this version may lack rows of an old one, and cannot compute them."""
         output = self._output
-        if KEEPS_ROWS not in old.events:
+        if KEEPS_ROWS not in old.events and not output.outliving:
             return ""
         why = "it may have the only copy of rows whose events retention has removed"
         if not isinstance(output, Rows) or old.tables != [old.name]:

@@ -6,6 +6,8 @@ note of a kind that it handles lies beyond its cursor.
 
 A note is a row in the table of snapshots, which a copy of the journal leaves out. Release 0.10.0 writes none. So a note
 also says which deletions it covers. Of any other deletion, a reader can only ask whether earlier events are gone.
+
+The stored state of an entity with ``keep`` counts as a deletion here, because it replaces removed events too.
 """
 
 from collections import defaultdict
@@ -18,7 +20,8 @@ import msgspec
 from actorkit._base.ids import shard_of
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.records import DELETED_TYPE, StoredSnapshot
+from actorkit.journal.records import DELETED_TYPE, STORED_STATE_TYPE, StoredSnapshot
+from actorkit.journal.removal import newest_listed
 
 _ROW_TYPE: Final = "actorkit.removed"
 
@@ -31,6 +34,8 @@ class RemovedEvents(msgspec.Struct):
     first: int = 0
     last: int = 0
     """The note covers the deletions at the positions from ``first`` to ``last``."""
+    outlived: dict[str, int] = {}
+    """Like ``positions``, for the events that a stored state has replaced. No deletion undoes those."""
 
 
 class Selected(NamedTuple):
@@ -69,6 +74,8 @@ async def _note(store: Store, selected: Sequence[Selected]) -> None:
     for each in selected:
         for event in each.events:
             note.positions[event.type] = max(event.position, note.positions.get(event.type, 0))
+            if each.deletion.type == STORED_STATE_TYPE:
+                note.outlived[event.type] = max(event.position, note.outlived.get(event.type, 0))
         note.first = min(note.first or each.deletion.position, each.deletion.position)
         note.last = max(note.last, each.deletion.position)
     # A store keeps the highest sequence, so a late write of the shard's former owner cannot take the note back.
@@ -94,6 +101,10 @@ async def trimmed(store: Store, deletions: Sequence[Recorded]) -> list[Trimmed]:
         if not page.sequences or page.sequences[0] == 1:
             continue
         first = page.sequences[0]
-        if first >= deletion.sequence or page.kinds[0][0] != DELETED_TYPE:
+        if deletion.type == STORED_STATE_TYPE:
+            has_lost_events = not await newest_listed(store, deletion.stream, deletion.sequence - 1, None)
+        else:
+            has_lost_events = first >= deletion.sequence or page.kinds[0][0] not in (DELETED_TYPE, STORED_STATE_TYPE)
+        if has_lost_events:
             found.append(Trimmed(deletion, page.more or page.sequences[-1] > deletion.sequence))
     return found
