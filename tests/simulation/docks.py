@@ -22,6 +22,7 @@ from actorkit.sharding.retention.old_events import EventSweeper
 from actorkit.sharding.retention.trimming import Trimmer
 from actorkit.testing.simulation.faults import swarm
 from actorkit.testing.simulation.node import NodeSettings
+from actorkit.testing.simulation.process import WALL_START_US
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.world import World
@@ -70,8 +71,8 @@ class DockRun:
         self._calls = 0
         self._acknowledged: dict[str, set[int]] = {id: set() for id in _DOCKS}
         self._seen: dict[str, list[int]] = {id: [] for id in _DOCKS}
-        self._stored_s: dict[tuple[str, int], float] = {}
-        """When each event was first seen in the journal, by dock and version."""
+        self._times_us: dict[tuple[str, int], int] = {}
+        """The time of each event, by dock and version."""
 
     def run(self) -> DockRun:
         store_state = stored_states.STORE_STATE.invoke
@@ -122,15 +123,16 @@ class DockRun:
         left = 0
         for id in _DOCKS:
             records = await world.stored.read_stream(f"dock/{id}", after=0, limit=10_000)
+            now_s = world.loop.now_s
             if not records:
                 continue
             for record in records:
-                self._stored_s.setdefault((id, record.sequence), world.loop.now_s)
+                self._times_us[id, record.sequence] = record.time_us
                 left += record.type != STORED_STATE_TYPE
             self.did["removed"] += records[0].sequence > 1
             self.did["in mid-removal"] += records[0].sequence > 1 and records[0].type != STORED_STATE_TYPE
-            # The margin is for the time until an event is stored and seen, and for the nodes' clocks.
-            if world.loop.now_s - self._stored_s.get((id, records[0].sequence - 1), -KEEP_S) < KEEP_S - 3:
+            age_s = now_s - (self._times_us.get((id, records[0].sequence - 1), 0) - WALL_START_US) / 1e6
+            if age_s < KEEP_S:
                 self.findings["early"] = f"event {records[0].sequence - 1} of {id} is gone"
             acknowledged = set(self._acknowledged[id])
             start = Recovery(Numbers())

@@ -168,6 +168,10 @@ class ShopBasket(PersistentActor[Items, Picked], keep_deleted=timedelta(hours=12
         self.delete()
 
 
+class Weighed(Event):
+    grams: int
+
+
 class Stamps(State):
     count: int = 0
 

@@ -574,6 +574,7 @@ async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
     assert [row.id for row in await find_entities(store, "StampCard", limit=100)] == sorted(model.journal.cards)
     counts = {each.type: each.entities for each in await count_entities(store)}
     assert counts.pop("StampCard", 0) == len(model.journal.cards)
+    assert counts.pop("ShopScale", 0) == bool(model.journal.weighings)
     assert counts.pop("Locker.state", 0) == len(model.journal.lockers)
     assert counts == (
         {"Shopper": len(living)} if living and any(each.events for each in model.journal.shoppers.values()) else {}
@@ -651,7 +652,7 @@ async def no_erased_value_is_readable(model: Model, real: Deployment) -> None:
 async def diff_finds_nothing(model: Model, real: Deployment, release: int) -> None:
     before, after = real.source_of(model.release), real.source_of(release)
     arguments = "--journal", real.journal.url, "--before", before, "--after", after, "--app", "shop", "--json"
-    report = (await cli("diff", *arguments)).json()
+    report = (await cli("diff", *arguments, "--ignore", "ShopScale.fees")).json()
     assert report["entities_compared"] >= len(model.living())
     assert report["runs_compared"] == sum(run.is_open for run in model.journal.runs.values())
 
@@ -741,6 +742,33 @@ async def only_the_ordered_projection_waits(model: Model, real: Deployment, shop
 
 def partition_of(model: Model, shopper: str) -> int:
     return shard_of(f"Shopper/{shopper}", SHARDS) % model.partitions
+
+
+def scale(real: Deployment) -> Any:
+    return real.node.system.get(real.node.release.ShopScale, "scale")
+
+
+async def replayed_scale(model: Model, real: Deployment) -> Any:
+    if not model.journal.weighings:
+        return None
+    return (await real.node.system.state_at(real.node.release.ShopScale, "scale", time_us=real.clock.wall_us())).state
+
+
+@check
+async def the_scale_keeps_its_state_and_a_day_of_events(model: Model, real: Deployment) -> None:
+    """The running release applies to all events that are left."""
+    if not model.journal.weighings:
+        return
+    records = await real.node.system.store.read_stream("ShopScale/scale", after=0, limit=10_000)
+    left = [msgspec.msgpack.decode(each.payload)["grams"] for each in records if each.type == "Weighed"]
+    removed = model.journal.weighings[: len(model.journal.weighings) - len(left)]
+    assert left == [grams for _, grams in model.journal.weighings[len(removed) :]]
+    assert all(at_h + KEY_WINDOW_H <= model.now_h for at_h, _ in removed)
+    oldest = {"grams": 0, "fees": 0}
+    if removed:
+        oldest = msgspec.msgpack.decode(records[0].payload)
+    assert oldest["grams"] == sum(grams for _, grams in removed)
+    assert await scale(real).totals() == (oldest["grams"] + sum(left), oldest["fees"] + model.release * sum(left))
 
 
 async def cards_keep_no_past(model: Model, real: Deployment) -> None:

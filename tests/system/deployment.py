@@ -239,7 +239,7 @@ class Deployment:
         system = ActorSystem(
             self.journal.url,
             shards=SHARDS,
-            entities=[*_CLASSES, *(each.runs for each in release.WORKFLOWS.values())],
+            entities=[*_CLASSES, release.ShopScale, *(each.runs for each in release.WORKFLOWS.values())],
             dependencies=[
                 app.services.override(self.outside),
                 app.keys.override(self.vault),

@@ -172,6 +172,8 @@ class Journal:
     """The reply for each idempotency key."""
     payments: dict[str, tuple[int, int] | int] = field(default_factory=dict)
     """The result of each transaction that has an idempotency key."""
+    weighings: list[tuple[int, int]] = field(default_factory=list)
+    """The hour and the grams of each event of the scale, including those that `keep` has removed."""
     swept_h: int = 0
     basket_versions: Counter[str] = field(default_factory=Counter)
     cards: dict[str, int] = field(default_factory=dict)

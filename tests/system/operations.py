@@ -309,6 +309,22 @@ async def use_basket(model: Model, real: Deployment, basket: str) -> None:
     await reference.discard()
 
 
+@operation(grams=[1, 20], weight=2)
+async def weigh(model: Model, real: Deployment, grams: int) -> None:
+    model.journal.weighings.append((model.now_h, grams))
+    reply = await checks.scale(real).weigh.options(idempotency_key=model.request)(grams)
+    assert reply == sum(grams for _, grams in model.journal.weighings)
+
+
+@operation(when=lambda model: model.journal.weighings)
+async def outlast_keep(model: Model, real: Deployment) -> None:
+    """One sweep stores a state, the next may find it outdated by a release, and the third removes all events."""
+    for _ in range(3):
+        await perform(pass_time(28), model, real)
+        await perform(retention(), model, real)
+    assert len(await real.node.system.store.read_stream("ShopScale/scale", after=0, limit=9)) == 1
+
+
 @operation(card=CARDS, stamps=[1, 3], weight=2)
 async def stamp(model: Model, real: Deployment, card: str, stamps: int) -> None:
     """A rejection after a change and a call without a key follow, so the key's record is not the card's newest."""
@@ -765,8 +781,10 @@ async def retention(model: Model, real: Deployment) -> None:
     await pass_time.function(model, real, 1)
     await agree(model, real)
     await real.outwait_terminations()
+    replayed = await checks.replayed_scale(model, real)
     await real.sweep()
     model.sweep()
+    assert await checks.replayed_scale(model, real) == replayed
     if not real.has_projections:
         model.doubtful_baskets.update(model.journal.basket_versions)
     await checks.cards_keep_no_past(model, real)

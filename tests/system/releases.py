@@ -2,13 +2,28 @@
 
 Release 2 adds a step to `buy` and to `shop_repair`, and a column to `Balances`. Release 3 drops the workflow `flyer`.
 Only release 2 runs `charge` on the pool. Each release edits a handler of `Picks` and `Points`, and keeps their version.
+Each also edits an `@applies` method of `ShopScale`.
 """
 
 import asyncio
 from datetime import timedelta
 from typing import Any
 
-from actorkit import Deleted, Rejected, Run, Sealed, inject, step, step_key, workflow
+from actorkit import (
+    Deleted,
+    PersistentActor,
+    Rejected,
+    Run,
+    Sealed,
+    State,
+    applies,
+    command,
+    inject,
+    query,
+    step,
+    step_key,
+    workflow,
+)
 from actorkit.projection import Table, child_key, key, on
 from tests.system.application import (
     BOOKING,
@@ -24,6 +39,7 @@ from tests.system.application import (
     Picked,
     Registered,
     Shopper,
+    Weighed,
     Withdrawn,
     counter,
     daily_summary,
@@ -110,6 +126,27 @@ if RELEASE < 3:
             await run.get(Shopper, shopper).deposit(2, f"voucher {run.id}")
 
     WORKFLOWS["flyer"] = flyer
+
+
+class Weights(State):
+    grams: int = 0
+    fees: int = 0
+
+    @applies(Weighed)
+    def weighed(self, event: Weighed) -> None:
+        self.grams += event.grams
+        self.fees += RELEASE * event.grams
+
+
+class ShopScale(PersistentActor[Weights, Weighed], keep=timedelta(days=1)):
+    @command
+    def weigh(self, grams: int) -> int:
+        self.emit(Weighed(grams))
+        return self.state.grams
+
+    @query
+    def totals(self) -> tuple[int, int]:
+        return self.state.grams, self.state.fees
 
 
 class Balances(Table, version=min(RELEASE, 2)):

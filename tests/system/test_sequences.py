@@ -113,6 +113,11 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.archive(), op.retention(), op.stamp("card-1", 1), op.redeem("card-1", "bob"), op.retry_stamp(),
         op.copy_journal(), op.pass_time(31), op.retention(), op.stamp("card-1", 1),
     ],
+    "a day of events outlasts a release, a restore, the archive and a copy": [
+        op.weigh(1), op.pass_time(7), op.retention(), op.weigh(20), op.back_up(), op.pass_time(28), op.retention(),
+        op.release("after diff"), op.weigh(1), op.restore(), op.toggle_second_node(), op.weigh(1), op.pass_time(61),
+        op.retention(), op.archive(), op.outlast_keep(), op.weigh(20), op.copy_journal(), op.outlast_keep(),
+    ],
     "a sharded actor follows its shard, and its fence rises after a restore": [
         op.back_up(), *(op.visit_kiosk(each, "card-1") for each in op.KIOSKS), op.toggle_second_node(),
         *(op.visit_kiosk(each, "card-2") for each in op.KIOSKS), op.release("at once"),
@@ -315,6 +320,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     "a busy node*",
     "late calls, gaps*",
     "a latest state*",
+    "a day of events*",
     "a sharded actor*",
     "a stored actor*",
     "a workflow can*",
