@@ -27,7 +27,6 @@ from bench.postgres.costs import server_cpu_s
 from tests.support.postgres import PostgresServer, running_server
 
 IN_FLIGHT = 100
-PERIODS = 10
 HOURS = 26
 """One period: ``keep`` of a day lasts as long as the default key window."""
 
@@ -89,7 +88,7 @@ class Fleet:
 
     async def _sweep(self) -> None:
         """Leave out the search for leftovers, which every entity type has, each six hours."""
-        for sweeper in self._system.retention._sweepers:  # noqa: SLF001
+        for sweeper in self._system.retention._sweepers:
             if isinstance(sweeper, StateWriter | EventSweeper):
                 await sweeper.sweep()
 
@@ -133,12 +132,12 @@ async def fleet(cls: Any, server: PostgresServer | None, directory: Path) -> Asy
         yield Fleet(system, clock, server, place)
 
 
-async def measure(server: PostgresServer | None, directory: Path, devices: int, beats: int) -> None:
+async def measure(server: PostgresServer | None, directory: Path, devices: int, beats: int, periods: int) -> None:
     async with fleet(WithKeep, server, directory) as kept, fleet(WithAll, server, directory) as whole:
         empty_bytes = await whole.size_bytes()
         sizes: list[int] = []
         ratios: list[float] = []
-        for _ in range(PERIODS):
+        for _ in range(periods):
             kept_s = 0.0
             whole_s = 0.0
             for hour in range(HOURS):
@@ -148,9 +147,10 @@ async def measure(server: PostgresServer | None, directory: Path, devices: int, 
                     await kept.size_bytes()
             sizes.append(await kept.size_bytes())
             ratios.append(kept_s / whole_s)
-        each_bytes = (await whole.size_bytes() - empty_bytes) / (PERIODS * HOURS * beats * devices)
+        each_bytes = (await whole.size_bytes() - empty_bytes) / (periods * HOURS * beats * devices)
     click.echo(f"CPU with keep / without, from the third period on: {statistics.median(ratios[2:]):.2f} (at most 1.25)")
-    click.echo(f"database after ten periods / after two: {sizes[-1] / sizes[1]:.2f} (at most 1.2)")
+    click.echo(f"database after {periods} periods / after two: {sizes[-1] / sizes[1]:.2f} (at most 1.2)")
+    click.echo(f"bytes after each period, beyond those of an empty database: {[each - empty_bytes for each in sizes]}")
     click.echo(f"bytes without keep: {each_bytes:.0f} for each heartbeat")
     click.echo(f"bytes with keep: {(sizes[-1] - empty_bytes) / (24 * beats * devices):.0f} for each heartbeat of a day")
     for count in (devices, 10 * devices):
@@ -164,12 +164,13 @@ async def measure(server: PostgresServer | None, directory: Path, devices: int, 
 @click.argument("engine", type=click.Choice(["sqlite", "postgresql"]))
 @click.option("--devices", default=10, show_default=True)
 @click.option("--beats", default=120, show_default=True, help="The heartbeats of each device in an hour.")
-def main(engine: str, devices: int, beats: int) -> None:
+@click.option("--periods", default=10, type=click.IntRange(3), show_default=True)
+def main(engine: str, devices: int, beats: int, periods: int) -> None:
     logs.configure(level="ERROR")
     with ExitStack() as stack:
         directory = stack.enter_context(scratch())
         server = stack.enter_context(running_server()) if engine == "postgresql" else None
-        asyncio.run(measure(server, directory, devices, beats))
+        asyncio.run(measure(server, directory, devices, beats, periods))
 
 
 if __name__ == "__main__":

@@ -17,7 +17,9 @@ class Count(State):
     notes: list[str] = field(default_factory=list)
 
 
-class Counter(StateActor[Count], name="state.counter"):
+class Counter(StateActor[Count], name="state.counter", keep=timedelta(seconds=1)):
+    """Its keys end with the key window."""
+
     @command
     def add(self, n: int) -> int:
         self.state.total += n

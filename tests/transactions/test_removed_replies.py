@@ -1,5 +1,7 @@
 """A transaction is repeated after retention has removed the record of one of its entities. Its outcome is known."""
 
+from datetime import timedelta
+
 import pytest
 
 from actorkit import (
@@ -52,7 +54,7 @@ class Wallet(PersistentActor[Pay, Paid], name="tests.removed-wallet"):
         self.emit(Paid(cents))
 
 
-class Budget(StateActor[Cents], name="tests.removed-budget"):
+class Budget(StateActor[Cents], name="tests.removed-budget", keep=timedelta(days=1)):
     @command
     def spend(self, cents: int) -> int:
         if cents > 1_000:

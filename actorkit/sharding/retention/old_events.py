@@ -35,10 +35,10 @@ from actorkit._base.serialization.comparison import find_difference
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.protocols import Append, Recorded
+from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.reading.events import event_at
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.records import DELETED_TYPE, STORED_STATE_TYPE, Removal
+from actorkit.journal.records import DELETED_TYPE, STORED_STATE_TYPE, Removal, StreamStart
 from actorkit.journal.removal import newest_listed, newest_origin
 from actorkit.persistence.calls import Call
 from actorkit.persistence.handling.key_filter import keys_window_us
@@ -55,6 +55,7 @@ _log = structlog.get_logger("actorkit.retention")
 _STATES_PER_KEEP: Final = 8
 """How many states a busy entity stores within ``keep``. Its events outlast ``keep`` by the time between two."""
 _CHANGED_MAX: Final = 1_000_000
+_READ_AT_ONCE: Final = 128
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
@@ -129,11 +130,16 @@ class StateWriter(Sweeper):
 
     async def _with_events(self, streams: list[str]) -> list[str]:
         """Leave out the entities of which only a stored state is left. Most idle ones are like that."""
-        found: list[str] = []
-        for stream, start in zip(streams, await self._services.store.read_starts(streams, limit=2), strict=True):
-            if start.events is None or any(name != STORED_STATE_TYPE for name, _ in start.events.kinds):
-                found.append(stream)
-        return found
+
+        async def read(batch: list[str], store: Store) -> dict[str, StreamStart]:
+            return dict(zip(batch, await store.read_starts(batch, limit=2), strict=True))
+
+        found = dict.fromkeys(streams)
+        for batch in self._batches(streams, _READ_AT_ONCE):
+            for stream, start in (await self._read_in_bulk(partial(read, batch))).items():
+                if start.events is not None and all(name == STORED_STATE_TYPE for name, _ in start.events.kinds):
+                    del found[stream]
+        return list(found)
 
     async def _store_all(self, streams: list[str], until_us: int) -> None:
         for batch in self._batches(streams):
