@@ -26,7 +26,6 @@ from bench.measure import scratch
 from bench.postgres.costs import server_cpu_s
 from tests.support.postgres import PostgresServer, running_server
 
-IN_FLIGHT = 100
 HOURS = 26
 """One period: ``keep`` of a day lasts as long as the default key window."""
 
@@ -76,11 +75,11 @@ class Fleet:
         children = sum(sum(each.cpu_times()[:2]) for each in psutil.Process().children() if self._server is None)
         return time.process_time() + children + (server_cpu_s(self._server) if self._server else 0)
 
-    async def hour(self, cls: Any, devices: int, beats: int) -> float:
+    async def hour(self, cls: Any, devices: int, beats: int, burst: int = 1) -> float:
         """Let an hour pass, with the sweep that a node makes in it. Return the CPU time."""
         began_s = self._cpu_s()
         references = [self._system.get(cls, f"dock-{number}") for number in range(devices)]
-        for some in batched(references * beats, IN_FLIGHT, strict=False):
+        for some in batched(references * beats, devices * burst, strict=False):
             await asyncio.gather(*(each.report(7) for each in some))
         self._clock.skipped_us += 3_600_000_000
         await self._sweep()
@@ -132,7 +131,9 @@ async def fleet(cls: Any, server: PostgresServer | None, directory: Path) -> Asy
         yield Fleet(system, clock, server, place)
 
 
-async def measure(server: PostgresServer | None, directory: Path, devices: int, beats: int, periods: int) -> None:
+async def measure(
+    server: PostgresServer | None, directory: Path, devices: int, beats: int, burst: int, periods: int
+) -> None:
     async with fleet(WithKeep, server, directory) as kept, fleet(WithAll, server, directory) as whole:
         empty_bytes = await whole.size_bytes()
         sizes: list[int] = []
@@ -141,8 +142,8 @@ async def measure(server: PostgresServer | None, directory: Path, devices: int, 
             kept_s = 0.0
             whole_s = 0.0
             for hour in range(HOURS):
-                kept_s += await kept.hour(WithKeep, devices, beats)
-                whole_s += await whole.hour(WithAll, devices, beats)
+                kept_s += await kept.hour(WithKeep, devices, beats, burst)
+                whole_s += await whole.hour(WithAll, devices, beats, burst)
                 if hour % 4 == 0:
                     await kept.size_bytes()
             sizes.append(await kept.size_bytes())
@@ -165,12 +166,13 @@ async def measure(server: PostgresServer | None, directory: Path, devices: int, 
 @click.option("--devices", default=10, show_default=True)
 @click.option("--beats", default=120, show_default=True, help="The heartbeats of each device in an hour.")
 @click.option("--periods", default=10, type=click.IntRange(3), show_default=True)
-def main(engine: str, devices: int, beats: int, periods: int) -> None:
+@click.option("--burst", default=1, show_default=True, help="The commands of each device that are in flight.")
+def main(engine: str, devices: int, beats: int, burst: int, periods: int) -> None:
     logs.configure(level="ERROR")
     with ExitStack() as stack:
         directory = stack.enter_context(scratch())
         server = stack.enter_context(running_server()) if engine == "postgresql" else None
-        asyncio.run(measure(server, directory, devices, beats, periods))
+        asyncio.run(measure(server, directory, devices, beats, burst, periods))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,14 @@
 """A workflow's commands act once, although retention removes the states that hold their keys."""
 
 import asyncio
+from contextlib import nullcontext
 from datetime import timedelta
 
 import pytest
 
 from actorkit import HoldRun, Rejected, Run, step, workflow
 from actorkit.sharding.retention.latest_states import StateSweeper
+from tests.sharding.retention.docks import Dock
 from tests.state_actor.kit import HOUR_OF_KEYS, Counter, KeysInStates, Ledger, restarted, versions
 
 plan = {}
@@ -101,6 +103,30 @@ async def test_a_rewind_is_refused_once_the_reply_is_removed(actor_system, calls
     with pytest.raises(Rejected, match=r"a second time.*StateActor"):
         await run.rewind("state.prepare", force=True)
     assert (await system.get(Counter, "a").read()).total == 101
+
+
+@workflow(name="state.renting")
+async def renting(run: Run, wait_s: float) -> None:
+    await prepare()
+    await run.get(Dock, "a").rent(1)
+    await asyncio.sleep(wait_s)
+    await finish()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("wait_s", "is_removed"), [(0, False), (2 * 86_400, True)])
+async def test_keep_spares_the_event_of_a_held_run_and_no_rewind_repeats_one(actor_system, wait_s, is_removed):
+    plan["holds"] = True
+    system = await actor_system(Dock)
+    run = system.get(renting, "r")
+    await run.start(wait_s)
+    await asyncio.sleep(2 * 86_400 + 60)
+    [first] = await system.store.read_stream("keep.dock/a", after=0, limit=1)
+    assert (first.sequence > 1) == is_removed
+    with pytest.raises(Rejected, match="a second time") if is_removed else nullcontext():
+        await run.rewind("state.prepare", force=True)
+    await asyncio.sleep(60)
+    assert await system.get(Dock, "a").read() == 1
 
 
 async def test_a_transaction_is_not_repeated_while_one_entity_has_its_record(actor_system):

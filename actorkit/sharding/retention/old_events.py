@@ -143,8 +143,6 @@ class StateWriter(Sweeper):
 
     async def _store_all(self, streams: list[str], until_us: int) -> None:
         for batch in self._batches(streams):
-            if not (await self._turn_on("deletion") and await self._turn_on("keep")):
-                return
             await self._each(batch, partial(self._store_if_due, until_us))
 
     async def _store_if_due(self, until_us: int, stream: str) -> bool:
@@ -166,6 +164,8 @@ class StateWriter(Sweeper):
 
     async def store_state(self, stream: str) -> bool:
         """Have an entity store its state. Return False if that must be tried again."""
+        if not (await self._turn_on("keep") and await self._turn_on("deletion")):
+            return False
         self._region.register(self._entity_type.cls)
         call: Call[tuple[bool, str]] = Call(self._region, PersistenceId.parse(stream), STORE_STATE, ())
         is_stored, fault = await call
@@ -260,22 +260,26 @@ class EventSweeper(HistorySweeper):
         if self._kept_until_us:
             state = await event_at(store, stream, await newest_listed(store, stream, None, self._kept_until_us))
             is_later = state is not None and (start is None or state.sequence > start.sequence)
-            if state is not None and is_later and await self._equals_replay(state):
+            if state is not None and is_later and await self._equals_replay(state, start):
                 return state
         return start
 
-    async def _equals_replay(self, record: Recorded) -> bool:
+    async def _equals_replay(self, record: Recorded, start: Recorded | None) -> bool:
+        """Compare a stored state with a replay from the stream's ``start``, or else from its first event."""
         store = self._services.store
         stream = record.stream
         entity_type = self._entity_type
         check_sound(record)
-        replay = await recover(
+        replay = Recovery(entity_type.new_state())
+        if start is not None:
+            replay.skip_to(entity_type, start.sequence)
+        await recover(
             store,
             entity_type,
             stream,
             page_events=self._settings.recovery_page_events,
             max_sequence=record.sequence,
-            start=Recovery(entity_type.new_state()),
+            start=replay,
         )
         stored = entity_type.codec.decode(
             record.type, record.version, record.payload, stream=stream, sequence=record.sequence
