@@ -11,6 +11,8 @@ from actorkit.errors import ConfigurationError, DeclarationError, JournalUnavail
 from actorkit.http import Allow, ApiSettings
 from tests.http.servers import next_page, on_both, problem, stream
 from tests.http.shop import Address, Put, shop_api
+from tests.sharding.retention.docks import Dock, Rented, station
+from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import until
 
 
@@ -157,6 +159,29 @@ async def test_a_client_that_misses_events_before_a_deletion_learns_of_the_delet
         assert (await next_page(lines))["type"] == "actorkit.Deleted"
     unlisted = await serve(events={Room: [Said]})
     assert problem(await unlisted.get("/room/1/events?after=1")) == (409, "entity-deleted")
+
+
+@pytest.mark.parametrize("listed", [[Rented], [Rented, Deleted]])
+async def test_a_client_that_misses_removed_events_learns_where_the_past_begins(serve, listed):
+    async with station("memory://", MovableClock()) as one:
+        http = await serve(one.system, events={Dock: listed}, entities={}, workflows=())
+        path = "/keep.dock/a/events"
+        await one.dock.rent(1, times=2)
+        await one.expire()
+        await one.dock.rent(2)
+        stale = await http.get(f"{path}?after=1")
+        assert problem(stale) == (409, "history-removed")
+        assert stale.json()["begins_at"] == 3
+        for query in ("", "?after=2", "?after=3"):
+            async with stream(http, path + query) as (_, lines):
+                assert (await next_page(lines))["event"] == {"bikes": 2}
+        await one.dock.close(then=3)
+        async with stream(http, path) as (_, lines):
+            if Deleted in listed:
+                assert (await next_page(lines))["type"] == "actorkit.Deleted"
+            assert (await next_page(lines))["event"] == {"bikes": 3}
+        if Deleted not in listed:
+            assert problem(await http.get(f"{path}?after=1")) == (409, "entity-deleted")
 
 
 async def test_a_cursor_notices_that_another_event_has_taken_its_version(serve, system):

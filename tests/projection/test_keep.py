@@ -91,7 +91,10 @@ async def test_a_new_version_takes_over_the_rows_of_removed_events(one, url, old
     async with Projections(one.system, url, [new]) as tables:
         await tables.caught_up(new)
         assert await ask(tables, ROWS) == rows
-        assert (await verify_table(one.system.store, tables.engine, new, lambda *_: None))[2] == []
+        skipped = []
+        found = await verify_table(one.system.store, tables.engine, new, print, on_unverifiable=skipped.append)
+        assert found == (0, 0, [])
+        assert skipped == ["keep.dock/a"]
 
 
 async def test_a_rebuild_keeps_the_rows_of_removed_events(one, url):
