@@ -23,6 +23,7 @@ No event goes too early, because all of this holds for the state ``S`` that repl
 Release 0.10.0 would not know a stored state. The journal's mark ``keep`` comes first, and keeps that release out.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from functools import partial
@@ -46,6 +47,7 @@ from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
 from actorkit.persistence.handling.stored_states import STORE_STATE
 from actorkit.persistence.recovering.recovery import Recovery, recover
 from actorkit.persistence.state_records import without_defaults
+from actorkit.persistence.user_code.purity import classes_in
 from actorkit.sharding.retention.removed_events import Selected, note_removals
 from actorkit.sharding.retention.sweeper import HistorySweeper, Job, Sweeper
 from actorkit.sharding.retention.trimming import Trimmer
@@ -167,6 +169,9 @@ class StateWriter(Sweeper):
         if not (await self._turn_on("keep") and await self._turn_on("deletion")):
             return False
         self._region.register(self._entity_type.cls)
+        if self._services.checks.doubts(self._entity_type) or defaultdict in classes_in(self._entity_type.state):
+            # A live state may have caches, such as keys that a read has added to a ``defaultdict``. A new one has none.
+            self._passivate(stream)
         call: Call[tuple[bool, str]] = Call(self._region, PersistenceId.parse(stream), STORE_STATE, ())
         is_stored, fault = await call
         if fault:

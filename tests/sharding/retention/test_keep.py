@@ -1,11 +1,14 @@
 """``keep`` removes an entity's old events, and never one too early."""
 
+from collections import defaultdict
 from datetime import timedelta
+from functools import partial
 
 import pytest
+from msgspec import field
 from structlog.testing import capture_logs
 
-from actorkit import ActorSystem, PersistentActor, State, StateActor, added, applies, command, downcasts, upcasts
+from actorkit import ActorSystem, PersistentActor, State, StateActor, added, applies, command, downcasts, query, upcasts
 from actorkit._node.admin.entities import read_timeline
 from actorkit._node.admin.replaying import Replayer
 from actorkit.errors import DeclarationError, EventMismatch, HistoryRemoved, JournalUnavailable
@@ -201,6 +204,44 @@ async def test_a_state_that_cannot_be_stored_keeps_its_events_and_says_so(url, c
         assert await one.records() == [(1, RENTED)]
 
 
+class Cached(State):
+    times: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
+    _last_asked: int = 0
+
+    @applies(Rented)
+    def rented(self, event: Rented) -> None:
+        self.times[event.bikes] += 1
+
+
+class CachingDock(PersistentActor[Cached, Rented], keep=DAY):
+    @command
+    def rent(self, bikes: int) -> None:
+        self.emit(Rented(bikes))
+
+    @query
+    def times(self, bikes: int) -> int:
+        return self.state.times[bikes]
+
+
+class RememberingDock(CachingDock, keep=DAY):
+    @query
+    def times(self, bikes: int) -> int:
+        self.state._last_asked = bikes
+        return 0
+
+
+@thorough
+@pytest.mark.parametrize("cls", [CachingDock, RememberingDock])
+async def test_a_stored_state_has_no_caches(url, clock, cls):
+    async with station(url, clock, cls) as one:
+        await one.dock.rent(1)
+        await one.dock.times(2)
+        await one.expire()
+        [record] = await one.system.store.read_stream(f"{cls.__name__}/a", after=0, limit=9)
+        past = await one.system.state_at(cls, "a", version=record.sequence)
+        assert past.state == Cached(defaultdict(int, {1: 1}))
+
+
 class Counted(State):
     total: int = 0
     rentals: int = added(default=0)
@@ -258,6 +299,22 @@ async def test_the_state_class_is_checked_at_the_start_and_upcast(url, clock):
         assert await one.records() == [(4, STATE)]
     with pytest.raises(DeclarationError):
         downcasts(second, version=1)(dict)
+
+
+@thorough
+async def test_a_fixed_upcaster_discards_the_snapshots_of_the_faulty_one(url, clock):
+    async with station(url, clock) as one:
+        await one.dock.rent(5)
+        await one.expire()
+    for upcaster, total in [(lambda _: {"total": 0}, 0), (lambda fields: fields, 5)]:
+        release = dock_class(keep=DAY, version=2)
+        upcasts(release, version=1)(upcaster)
+        async with station(url, clock, release) as one:
+            view = one.system.view(release.total)
+            await view.caught_up()
+            assert view.get("a").value == total
+            assert await one.dock.rent(0, times=1100) == total
+            await until(partial(one.system.store.load_snapshots, "keep.dock/a", limit=1))
 
 
 @thorough
