@@ -27,7 +27,7 @@ from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.persistence.recovering.recovery import recover
 from actorkit.projection import Projections
-from actorkit.sharding.retention import retention, trimming
+from actorkit.sharding.retention import sweeper, trimming
 from actorkit.testing.checkers import read_contents
 from tests.projection.boxes import ask
 from tests.sharding.retention.deleting import reminders_of
@@ -265,9 +265,9 @@ class Machine(RuleBasedStateMachine):
 @pytest.fixture
 def server(engine, request, monkeypatch):
     """PostgreSQL, or ``None``. Only the test sweeps, and in small pieces."""
-    monkeypatch.setattr(retention, "_FIRST_SWEEP_MAX_S", 3600.0)
+    monkeypatch.setattr(sweeper, "_FIRST_SWEEP_MAX_S", 3600.0)
     monkeypatch.setattr(trimming, "_RECORDS_AT_ONCE", 4)
-    monkeypatch.setattr("actorkit.sharding.retention.sweeper._OUTCOMES_AT_ONCE", 4 * 32)
+    monkeypatch.setattr(sweeper, "_OUTCOMES_AT_ONCE", 4 * 32)
     return request.getfixturevalue("postgres") if engine == "postgresql" else None
 
 
