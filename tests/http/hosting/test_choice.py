@@ -117,7 +117,7 @@ async def test_options_that_would_have_no_effect_are_named(system):
 async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):
     uninstall(monkeypatch, "uvicorn", used_by=api_server)
     ApiServer(aiohttp_of(system), system)
-    with pytest.raises(click.ClickException, match=r"pip install uvicorn websockets.*\[asgi\]"):
+    with pytest.raises(click.ClickException, match=r"pip install httptools uvicorn websockets.*\[asgi\]"):
         ApiServer(bare_asgi, system)
 
 
