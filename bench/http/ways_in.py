@@ -14,8 +14,9 @@ from bench.compare.processes import Postgres, family_cpu_s, scratch
 from bench.http.servers import free_port, load, post, process
 from bench.measure import RESULTS, result
 
-SECONDS = 2.0
-ROUNDS = 7
+SECONDS = 0.4
+ROUNDS = 21
+"""Many short rounds, because a shared machine changes its speed within seconds."""
 ENTITIES = 3_000
 
 BARE = "a bare aiohttp route"
