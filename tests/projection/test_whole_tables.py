@@ -141,10 +141,11 @@ async def test_a_query_raises_while_no_version_can_answer_it(system, url, buildi
     building.clear()
     tables = Projections(system, url, [new])
     kept = total_of(tables.table(new))
+    # A new engine adds listeners to the pool, which SQLAlchemy does not allow while the pool connects.
+    other = create_async_engine(tables.engine.url, pool=tables.engine.pool)
     async with tables, AsyncExitStack() as stack:
         with pytest.raises(Unavailable, match="being built"):
             await scalar(tables.engine, kept)
-        other = create_async_engine(tables.engine.url, pool=tables.engine.pool)
         stack.push_async_callback(other.dispose)
         with pytest.raises(Unavailable):
             await scalar(other, kept)
