@@ -18,6 +18,9 @@ from tests.compatibility.inventory import PUBLIC_MODULES, is_internal
 _LINE_MAX = 110
 _OVERLOADS_MAX = 2
 _WITHOUT_MEMBERS = (
+    "AiohttpTransport",
+    "NodeMetrics",
+    "SystemClock",
     "MemoryJournal",
     "PostgresJournal",
     "SqliteJournal",
@@ -27,6 +30,10 @@ _WITHOUT_MEMBERS = (
     "SchedulePlan",
 )
 """Programs only pass these on or subclass them."""
+_WITHOUT_BASES = ("PostgresJournal", "SqliteJournal", "Schedule", "Store")
+"""Their base classes are internal."""
+_ONLY_MEMBERS = {"Append": ("shard", "stream", "expected", "events", "key")}
+"""A test selects the appends for a fault by these. Only a store reads the other fields."""
 _RETURNED = (
     "You get these objects from the API and never import them. For example, `self.context` in a handler is an "
     "`EntityContext`, and `pool.reserve` is a `Method`."
@@ -125,7 +132,7 @@ def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str
         start = f"class {name}"
         if node.type_params:
             start += f"[{', '.join(map(ast.unparse, node.type_params))}]"
-        if bases:
+        if bases and name not in _WITHOUT_BASES:
             return f"{start}({', '.join(bases)})"
         return start
     if not isinstance(node, Function):
@@ -143,7 +150,8 @@ def _signature(name: str, definition: Definition, *, wraps: bool = False) -> str
     for decorator, statement in (("asynccontextmanager", "async with"), ("contextmanager", "with")):
         if decorator in _decorators(definition):
             return _call(f"{statement} {name}", _parameters(definition), "", wraps=wraps)
-    return _call(start, _parameters(definition), returns and f" -> {returns}", wraps=wraps)
+    end = "" if returns in ("", "None") else f" -> {returns}"
+    return _call(start, _parameters(definition), end, wraps=wraps)
 
 
 def _shown(found: list[Definition]) -> list[Definition]:
@@ -207,6 +215,8 @@ def _entry(name: str, found: list[Definition], exported: set[ast.stmt]) -> str:
         return f"## {name}\n\nSee [Settings](../settings.md#{name.lower()})."
     if isinstance(found[0].node, ast.ClassDef):
         members = _members(found[0], exported)
+        if name in _ONLY_MEMBERS:
+            members = {member: members[member] for member in _ONLY_MEMBERS[name]}
         text, attributes = docstrings.split_attributes(found[0].doc)
         if attributes and attributes.keys() <= members.keys():
             parts = [docstrings.markdown(text)]

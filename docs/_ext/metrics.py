@@ -8,13 +8,20 @@ from pathlib import Path
 from prometheus_client import REGISTRY
 from prometheus_client.core import Metric
 
-from actorkit import ActorSystem
+from actorkit import ActorSystem, ShardedActor, query
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.operations import NodeMetrics
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from docs._ext.library import modules, prose, table
+
+
+class _Labelled(ShardedActor):
+    """Gives the metrics of sharded actors a sample, and so their label."""
+
+    @query
+    def read(self) -> None: ...
 
 
 async def _of_a_node() -> list[Metric]:
@@ -24,6 +31,7 @@ async def _of_a_node() -> list[Metric]:
     store = PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)])
     async with ActorSystem(store, tasks=[idle]) as system:
         system.runner.services.workers.figures["any"] = PoolFigures(0, 0, 0, 0, 0, 0.0)  # for the label
+        await system.get(_Labelled, "any").read()
         return list(NodeMetrics(system).collect())
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from docs._ext import api, cli, log_events, metrics, settings
 
 FOLDER = Path(__file__).parents[1] / "reference"
-MARK = "<!-- `make reference` generates the rest of this page from the code. -->"
+MARK = "<!-- `make reference` generates the rest. -->"
 _GENERATORS = {
     "api.md": api.markdown,
     "cli.md": cli.markdown,

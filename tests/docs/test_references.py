@@ -129,7 +129,7 @@ def test_every_public_name_is_on_its_modules_page():
     for name in actorkit.__all__:
         assert f"\n## {name}\n" in pages["actorkit"], name
     assert "\n## EntityContext\n" in pages["returned"]
-    assert "- `async leave(*, after_s: float = 0.0) -> None` — Hand off all shards" in pages["actorkit"]
+    assert "- `async leave(*, after_s: float = 0.0)` — Hand off all shards" in pages["actorkit"]
     assert "- `time: datetime` — When the command ran" in pages["actorkit"], "from the section Attributes"
     assert "  - `after_s`: Seconds to wait" in pages["actorkit"]
     assert "[`Rejected`](actorkit.md#rejected)" in pages["actorkit.errors"]
