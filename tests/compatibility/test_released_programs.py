@@ -8,7 +8,7 @@ from click.testing import CliRunner
 import actorkit
 from actorkit.cli.main import main
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
-from tests.docs.pages import DOCS, RUN, follow
+from tests.docs.pages import DOCS, RUN, follow, shell
 
 pytestmark = pytest.mark.thorough
 
@@ -36,6 +36,19 @@ def test_a_reader_can_follow_the_manual_of_the_previous_release(tmp_path):
             directory = tmp_path / "-".join(page.relative_to(manual).parts)
             directory.mkdir()
             follow(upgraded(page.read_text(encoding="utf-8")), directory)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_sink_of_the_previous_manual_keeps_its_position_when_it_gets_its_name(tmp_path):
+    release = unpack_release(PREVIOUS_RELEASE, tmp_path / "release")
+    page = (release / "docs/how-to/publish-events.md").read_text(encoding="utf-8")
+    program = re.search(r"^# bills\.py\n.*?(?=^```)", page, re.MULTILINE | re.DOTALL)[0]
+    (tmp_path / "before.py").write_text(program)
+    (tmp_path / "no_sink.py").write_text(re.sub(r".*\bsinks\b.*\n", "", program))
+    (tmp_path / "after.py").write_text(upgraded(program))
+    assert shell(f"export PYTHONPATH={release}; python before.py; python no_sink.py", tmp_path) == "Bill/b-1/1 30\n"
+    assert shell("python after.py", tmp_path) == "Bill/b-1/2 30\nBill/b-1/3 30\n"
 
 
 def test_the_version_is_shown():
