@@ -26,6 +26,7 @@ from actorkit import (
     published,
     query,
     step,
+    upcasts,
     workflow,
 )
 from actorkit._base.serialization.annotations import without_aliases
@@ -106,6 +107,12 @@ class Book(PersistentActor[Shelved, BookEvent]):
     @published(indexes=[by("out")])
     def loan(self) -> Maybe[Receipt]:
         return Receipt(self.state.out) if self.state.out else None
+
+
+class Stamp(StateActor[Copies], version=2):
+    @query
+    def receipt(self) -> Receipt:
+        return Receipt(self.state.out)
 
 
 class Reviewed(Event):
@@ -196,6 +203,11 @@ class Receipt:
     out: int
 
 
+@upcasts(Stamp, version=1)
+def stamp_counts(fields):
+    return {"out": 7}
+
+
 @pytest.mark.parametrize(
     ("written", "expected"),
     [
@@ -229,6 +241,11 @@ async def test_a_subclass_and_an_event_wait_for_a_later_class_too():
     async with ActorSystem("memory://") as system:
         assert await system.get(Novel, "n-1").lend() == 1
         assert await system.get(Essay, "e-1").review(frozendict(ann=Receipt(3))) == 3
+
+
+@thorough
+def test_an_entity_that_waits_for_a_later_class_keeps_its_upcaster():
+    assert Stamp.entity_type.codec.decode("actorkit.Checkpoint", 1, msgspec.msgpack.encode({})) == Copies(7)
 
 
 @thorough

@@ -59,16 +59,17 @@ def _may_pass(error: BaseException, module: str) -> bool:
 
 @cache
 def _stand_in_for(cls: Any) -> Any:
-    """Return a subclass with ``__getattr__``. The class itself has none, because every call reads its attributes."""
+    """Return a subclass that completes itself before a read. The class itself stays fast, because each call uses it.
+
+    ``__getattr__`` would miss the class's defaults, and a ``cached_property`` would put its value in the old dict.
+    """
 
     def read(stand_in: Any, name: str) -> Any:
-        _complete(stand_in)
-        if id(stand_in) in _postponed:
-            # The declaration itself is asking, and would find no such attribute without a stand-in either.
-            raise AttributeError(name)
-        return getattr(stand_in, name)
+        if not name.startswith("__") and name not in vars(stand_in):
+            _complete(stand_in)
+        return object.__getattribute__(stand_in, name)
 
-    return type(cls.__name__, (cls,), {"__getattr__": read})
+    return type(cls.__name__, (cls,), {"__getattribute__": read})
 
 
 def _complete(stand_in: Any) -> None:
