@@ -3,15 +3,17 @@
 It is a command, so that the state is ordered with every other call. ``sharding/retention/old_events.py`` uses it.
 """
 
+from dataclasses import replace
 from typing import Any, Final
 
 from actorkit._base.serialization.signatures import Signature
 from actorkit.journal.protocols import NewEvent
 from actorkit.journal.records import STORED_STATE_TYPE
-from actorkit.persistence.calls import Handler
+from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.extension.stream_starts import StartsStream
-from actorkit.persistence.kinds import COMMAND
+from actorkit.persistence.handling.entity import Entity
+from actorkit.persistence.kinds import COMMAND, Kind
 
 
 def _store_state(actor: Any) -> tuple[bool, str]:
@@ -33,3 +35,14 @@ def _store_state(actor: Any) -> tuple[bool, str]:
 
 
 STORE_STATE: Final = Handler(COMMAND, Signature("keep", _store_state, {}), "(keep)", _store_state, is_housekeeping=True)
+
+
+def _recover_first(entity: Entity, call: Call[Any]) -> bool:
+    """End the activation, and leave the call at the head of the queue, so that no query sees the new state before."""
+    call.handler = STORE_STATE
+    entity.is_damaged = True
+    return entity.handle(call)
+
+
+STORE_RECOVERED_STATE: Final = replace(STORE_STATE, kind=Kind(name="command", writes=True), invoke=_recover_first)
+"""Stores the state of a replay, for an entity that is too busy to be passivated."""

@@ -44,7 +44,7 @@ from actorkit.journal.removal import newest_listed, newest_origin
 from actorkit.persistence.calls import Call
 from actorkit.persistence.handling.key_filter import keys_window_us
 from actorkit.persistence.handling.resent_calls import STATES_KEPT_S
-from actorkit.persistence.handling.stored_states import STORE_STATE
+from actorkit.persistence.handling.stored_states import STORE_RECOVERED_STATE, STORE_STATE
 from actorkit.persistence.recovering.recovery import Recovery, recover
 from actorkit.persistence.state_records import without_defaults
 from actorkit.persistence.user_code.purity import classes_in
@@ -164,23 +164,31 @@ class StateWriter(Sweeper):
                 self._note(stream, changed_us)
         return True
 
-    async def store_state(self, stream: str) -> bool:
-        """Have an entity store its state. Return False if that must be tried again."""
+    async def store_state(self, stream: str, *, is_doubted: bool = False) -> bool:
+        """Have an entity store its state. Return False if that must be tried again.
+
+        With ``is_doubted``, the entity is recovered first.
+        """
         if not (await self._turn_on("keep") and await self._turn_on("deletion")):
             return False
         self._region.register(self._entity_type.cls)
-        if self._services.checks.doubts(self._entity_type) or defaultdict in classes_in(self._entity_type.state):
-            # A live state may have caches, such as keys that a read has added to a ``defaultdict``. A new one has none.
+        pid = PersistenceId.parse(stream)
+        handler = STORE_STATE
+        # A live state may have caches, such as keys that a read has added to a ``defaultdict``. A new one has none.
+        has_caches = defaultdict in classes_in(self._entity_type.state)
+        if is_doubted or has_caches or self._services.checks.doubts(self._entity_type):
             self._passivate(stream)
-        call: Call[tuple[bool, str]] = Call(self._region, PersistenceId.parse(stream), STORE_STATE, ())
+            if pid in self._region.memory.here:
+                handler = STORE_RECOVERED_STATE
+        call: Call[tuple[bool, str]] = Call(self._region, pid, handler, ())
         is_stored, fault = await call
         if fault:
             raise ConfigurationError(
                 f"The state of {stream} cannot be stored, so its events stay in spite of keep: {fault}"
             )
-        if not is_stored:
+        if not is_stored and not is_doubted:
             # A new activation knows whether the entity is deleted, and has the state of a replay.
-            self._passivate(stream)
+            return await self.store_state(stream, is_doubted=True)
         return is_stored
 
 
@@ -295,8 +303,7 @@ class EventSweeper(HistorySweeper):
         self._outdated[stream] = str(why)
         if self._writer is not None and await newest_listed(store, stream, None, None) == record.sequence:
             # An idle entity would get no other state. A new activation has the state of a replay.
-            self._passivate(stream)
-            await self._writer.store_state(stream)
+            await self._writer.store_state(stream, is_doubted=True)
         return False
 
     async def _carry_out(self, removals: list[Removal]) -> list[Removal]:

@@ -1,8 +1,10 @@
 """``keep`` removes an entity's old events, and never one too early."""
 
+import asyncio
 from collections import defaultdict
 from datetime import timedelta
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 from msgspec import field
@@ -13,6 +15,7 @@ from actorkit._node.admin.entities import read_timeline
 from actorkit._node.admin.replaying import Replayer
 from actorkit.errors import DeclarationError, EventMismatch, HistoryRemoved, JournalUnavailable
 from actorkit.journal.tools.survey import survey
+from actorkit.persistence.handling.entity import Entity
 from actorkit.persistence.history import read_history
 from tests.sharding.retention.docks import DAY, STATE, Dock, Rentals, Rented, Tenfold, dock_class, station
 from tests.sharding.retention.kit import MovableClock
@@ -240,6 +243,27 @@ async def test_a_stored_state_has_no_caches(url, clock, cls):
         [record] = await one.system.store.read_stream(f"{cls.__name__}/a", after=0, limit=9)
         past = await one.system.state_at(cls, "a", version=record.sequence)
         assert past.state == Cached(defaultdict(int, {1: 1}))
+
+
+@thorough
+@pytest.mark.parametrize("cls", [CachingDock, RememberingDock])
+async def test_a_busy_entity_stores_no_caches_either(url, clock, cls):
+    async def ask(dock):
+        while True:
+            await asyncio.gather(dock.rent(1), dock.times(2))
+
+    async with station(url, clock, cls) as one:
+        await one.dock.rent(1)
+        callers = [asyncio.create_task(ask(one.dock)) for _ in range(3)]
+        with patch.object(Entity, "idle", False):
+            await one.later(4)
+        for caller in callers:
+            caller.cancel()
+        await asyncio.wait(callers)
+        records = await one.system.store.read_stream(f"{cls.__name__}/a", after=0, limit=10_000)
+        [stored] = [each for each in records if each.type == STATE]
+        state = cls.entity_type.codec.decode(stored.type, stored.version, stored.payload)
+        assert state == Cached(defaultdict(int, {1: stored.sequence - 1}))
 
 
 class Counted(State):
