@@ -33,6 +33,7 @@ import structlog
 
 from actorkit._base.ids import PersistenceId
 from actorkit._base.serialization.comparison import find_difference
+from actorkit._util.slices import in_slices
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.partitioned.groups import partition_count
@@ -106,11 +107,19 @@ class StateWriter(Sweeper):
         until_us = now_us - self._period_us
         await self._list_new_shards(until_us)
         due = [stream for stream, time_us in self._changed.items() if time_us <= until_us]
-        for stream in due:
-            if not self._region.shard_of(stream).direct:
-                self._listed = {each for each in self._listed if each[0] != self._region.shard_of(stream).number}
+        async for streams in in_slices(due):
+            self._forget_moved(streams)
+            await self._store_all(streams, until_us)
+
+    def _forget_moved(self, streams: list[str]) -> None:
+        """Forget the entities whose shards have moved away. A shard that returns is listed again."""
+        moved: set[int] = set()
+        for stream in streams:
+            shard = self._region.shard_of(stream)
+            if not shard.direct:
+                moved.add(shard.number)
                 del self._changed[stream]
-        await self._store_all(due, until_us)
+        self._listed = {(number, epoch) for number, epoch in self._listed if number not in moved}
 
     async def _list_new_shards(self, until_us: int) -> None:
         served = {(shard.number, shard.epoch) for shard in self._region.served_shards if shard.direct}

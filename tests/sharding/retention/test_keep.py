@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict
 from datetime import timedelta
 from functools import partial
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -398,6 +399,33 @@ async def test_a_sweep_reads_nothing_about_idle_entities(url, clock, monkeypatch
             monkeypatch.setattr(one.system.store, name, None)
         await one.later(27)
         assert one.system.retention.failing == 0
+
+
+@thorough
+async def test_a_sweep_forgets_the_entities_of_lost_shards_without_stalling_the_node(clock, monkeypatch):
+    """A long turn of the loop would cost the node its lease, just after it has handed shards to a new one."""
+    async with ActorSystem("memory://", shards=64, entities=[Dock], clock=clock) as system:
+        await system.served()
+        await system.retention.sweep()
+        (writer,) = [each for each in system.retention._writers if each.type == "keep.dock"]
+        for number in range(20_000):
+            writer._note(f"keep.dock/{number}", 0)
+        look_ups = 0
+
+        def lost_shard_of(stream):
+            nonlocal look_ups
+            look_ups += 1
+            return SimpleNamespace(number=64, direct=False)
+
+        region = SimpleNamespace(served_shards=writer._region.served_shards, shard_of=lost_shard_of)
+        monkeypatch.setattr(writer, "_region", region)
+        sweep = asyncio.create_task(writer.sweep())
+        while not sweep.done():
+            look_ups = 0
+            await asyncio.sleep(0)
+            assert look_ups < 10_000
+        await sweep
+        assert not writer._changed
 
 
 @pytest.mark.parametrize("keep", [1, timedelta(0)])
