@@ -64,11 +64,11 @@ async def test_a_running_node_takes_the_new_token_and_ends_old_sign_ins(url):
 async def test_the_token_stays_valid_while_the_journal_is_away(tmp_path, monkeypatch):
     attempts = []
 
-    async def fail():
+    async def fail(prefix):
         attempts.append(1)
         raise JournalUnavailable("down")
 
     async with node(tmp_path) as started:
-        monkeypatch.setattr(started.system.store, "read_salt", fail)
+        monkeypatch.setattr(started.system.store, "read_meta", fail)
         await until(lambda: len(attempts) > 1)
         assert (await ask(started.address, "/cluster/members", started.bearer)).status == 200

@@ -111,23 +111,20 @@ async def test_signing_out_ends_one_session_on_every_node(journal):
 
 
 @pytest.mark.thorough
-async def test_a_sign_out_is_stored_once_the_journal_is_back(tmp_path, monkeypatch):
-    async def fail():
+async def test_a_sign_out_is_stored_once_the_journal_is_back_and_expired_ones_go(tmp_path, monkeypatch):
+    async def fail(prefix):
         raise JournalUnavailable("down")
+
+    async def has_only_the_new_one():
+        stored = await system.store.read_meta("signed-out:")
+        return len(stored) == 1 and "expired" not in stored
 
     async with AsyncExitStack() as stack:
         system, address, link = await start_on_a_terminal(stack, f"sqlite:///{tmp_path}/journal.db")
         cookie = cookie_of(await ask(address, link))
+        await system.store.write_meta("signed-out:", {"expired": 100})
         with monkeypatch.context() as outage:
-            outage.setattr(system.store, "read_sign_outs", fail)
+            outage.setattr(system.store, "read_meta", fail)
             assert (await ask(address, "/console/sign-out", cookie, "POST")).status == 503
             assert await is_refused(address, cookie)
-        await until(system.store.read_sign_outs)
-
-
-@pytest.mark.thorough
-async def test_expired_sign_outs_are_removed(journal):
-    async with ActorSystem(journal, shards=1) as system:
-        await system.store.add_sign_out("old", 100, now_s=50)
-        await system.store.add_sign_out("new", 200, now_s=100)
-        assert await system.store.read_sign_outs() == {"new": 200}
+        await until(has_only_the_new_one)

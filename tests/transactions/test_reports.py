@@ -252,7 +252,7 @@ async def test_the_first_transactions_of_each_generation_mark_the_journal_and_ru
     assert "transactions" in await journal.features()
     # A fail-over to a standby that lacks the mark.
     journal.inner._features.discard("transactions")
-    journal.inner._generation += 1
+    journal.inner.generation += 1
     replies = await asyncio.gather(atomically(a.withdraw(1), b.deposit(1)), atomically(c.withdraw(1)))
     assert replies == [(9, 11), (9,)]
     assert "transactions" in await journal.features()

@@ -5,7 +5,7 @@ journal over several databases.
 
 Each part is one class beside its SQL, in a module with the same name as in ``actorkit.journal.sqlite``: ``log``,
 ``outbox``, ``runs``, ``snapshots``, ``leases``, ``members``, ``schemas``, ``removal``, ``removed_ids``, ``gap_pages``,
-``oldest``, ``promises``, ``archive``, ``browsing`` and ``rows`` (copies). Only this engine has ``inbox`` and
+``oldest``, ``promises``, ``meta``, ``archive``, ``browsing`` and ``rows`` (copies). Only this engine has ``inbox`` and
 ``standby``.
 
 ``append`` stores a batch, which ``plan`` works out and ``packing`` encodes. ``setup`` creates and upgrades a journal

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from actorkit.journal.engine.checks import INT64_MAX, runs_after
+from actorkit.journal.engine.checks import BEFORE_ALL_RUNS, INT64_MAX
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
-from actorkit.journal.records import RunEntry
+from actorkit.journal.records import RunEntry, RunPlace
 
 _ACTIVE_RUNS: Final = """
     SELECT stream FROM unnest($1::integer[]) AS asked(shard) CROSS JOIN LATERAL (
@@ -16,22 +16,21 @@ _ACTIVE_RUNS: Final = """
 _NEXT_RUN = """SELECT * FROM run WHERE type = $1 AND phase = $2 AND (step, begun_us, stream) > ({place})
     ORDER BY step, begun_us, stream LIMIT 1"""
 
-_ITS_PLACE = f"found.step, CASE WHEN found.begun_us <= $4 THEN found.begun_us ELSE {INT64_MAX} END, found.stream"
+_ITS_PLACE = f"found.step, CASE WHEN found.begun_us <= $3 THEN found.begun_us ELSE {INT64_MAX} END, found.stream"
 """The index key (step, start time, stream) from which ``_READ_RUNS`` continues its search.
 
-Normally this is the key of the run that was just found. If that run began after the time $4, the key skips the
+Normally this is the key of the run that was just found. If that run began after the time $3, the key skips the
 remaining runs at the same workflow step.
 """
 
 _READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
-        ({_NEXT_RUN.format(place="$5, $6, $7")})
+        ({_NEXT_RUN.format(place="$4, $5, $6")})
         UNION ALL
-        SELECT next.* FROM found CROSS JOIN LATERAL ({_NEXT_RUN.format(place=_ITS_PLACE)}) AS next
-        WHERE $3::bytea IS NULL OR found.step = $3)
+        SELECT next.* FROM found CROSS JOIN LATERAL ({_NEXT_RUN.format(place=_ITS_PLACE)}) AS next)
     SELECT stream, phase, step, tries, why, begun_us, changed_us FROM found
-    WHERE begun_us <= $4 AND ($3 IS NULL OR step = $3) LIMIT $8"""  # noqa: S608 - our own constants
-"""Reads a page of the runs that began no later than $4. Each run takes one index seek, which lets the query skip newer
+    WHERE begun_us <= $3 LIMIT $7"""  # noqa: S608 - our own constants
+"""Reads a page of the runs that began no later than $3. Each run takes one index seek, which lets the query skip newer
 runs without scanning them.
 """
 
@@ -49,21 +48,13 @@ class PostgresRuns:
         return [row[0].decode() for row in rows]
 
     async def read_runs(
-        self,
-        type: str,
-        phase: str,
-        *,
-        step: str | None = None,
-        until_us: int | None = None,
-        after: tuple[str, int, str] | None = None,
-        limit: int,
+        self, type: str, phase: str, *, until_us: int | None = None, after: RunPlace | None = None, limit: int
     ) -> list[RunEntry]:
-        after_step, after_us, after_stream = runs_after(step, after)
+        after_step, after_us, after_stream = after or BEFORE_ALL_RUNS
         rows = await self._connections.read(
             _READ_RUNS,
             stored_name(type),
             stored_name(phase),
-            None if step is None else stored_name(step),
             INT64_MAX if until_us is None else until_us,
             stored_name(after_step),
             after_us,

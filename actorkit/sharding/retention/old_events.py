@@ -39,7 +39,6 @@ from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.reading.events import event_at
-from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.records import DELETED_TYPE, STORED_STATE_TYPE, Removal, StreamStart
 from actorkit.journal.removal import newest_listed, newest_origin
 from actorkit.persistence.calls import Call
@@ -127,7 +126,7 @@ class StateWriter(Sweeper):
         self._listed = served
         after = ""
         try:
-            while new and (page := await self._list(partial(scan_streams, type=self.type), after)):
+            while new and (page := await self._streams_after(after)):
                 after = page[-1].stream
                 streams = [each.stream for each in page if not each.is_deleted]
                 streams = [stream for stream in streams if self._region.shard_of(stream).number in new]

@@ -82,26 +82,20 @@ class PartsSpec(StoreSpec):
         await store.leave(OWNER)
         assert await store.list_members() == joined[1:]
 
-    async def test_the_names_of_sinks_add_up(self, store: Store) -> None:
-        assert await store.read_sink_names() == set()
-        await store.add_sink_names(["mails a/B", "Mails %20"])
-        await store.add_sink_names(["mails a/B", "audit a/B"])
-        await store.add_sink_names([])
-        assert await store.read_sink_names() == {"mails a/B", "Mails %20", "audit a/B"}
-
     async def test_fences_rise_whatever_the_clock_says(self, store: Store) -> None:
         first = await store.next_fence(10**15)
         assert 10**15 <= first < await store.next_fence(0) < await store.next_fence(10**15)
 
-    async def test_the_salt_is_replaced_and_expired_sign_outs_go(self, store):
-        assert await store.read_salt() == 0
-        await store.write_salt(7)
-        assert await store.read_salt() == 7
-        assert store.last_salt == 7
-        await store.add_sign_out("a", 10, now_s=0)
-        await store.add_sign_out("b", 20, now_s=0)
-        await store.add_sign_out("b", 30, now_s=10)
-        assert await store.read_sign_outs() == {"b": 20}
+    async def test_named_numbers_add_up_are_replaced_and_expire_by_subject(self, store):
+        assert await store.read_meta("sink:") == {}
+        await store.write_meta("token_salt", {"": 7})
+        await store.write_meta("sink:", {"mails a/B": 1, "Mails %20": 2})
+        await store.write_meta("sink:", {"mails a/B": 8, "audit a/B": 9})
+        await store.write_meta("sink:", {})
+        assert await store.read_meta("sink:") == {"mails a/B": 8, "Mails %20": 2, "audit a/B": 9}
+        await store.expire_meta("sink:", until=8)
+        assert await store.read_meta("sink:") == {"audit a/B": 9}
+        assert await store.read_meta("token_salt") == {"": 7}
 
     async def test_the_beginnings_of_streams_in_several_shards_are_read_together(self, store):
         await store.append([some_append(0, stream="pool/a"), some_append(0, stream="pool/b", shard=1)])

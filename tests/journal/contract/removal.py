@@ -6,7 +6,6 @@ import pytest
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Append, NewEvent, Recorded, Store, StoredSnapshot
-from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.records import (
     DELETED_TYPE,
     Appended,
@@ -110,7 +109,7 @@ class RemovalSpec(StoreSpec):
                 *(outcome_of(n, b"no", key="k", stream=f"pool/{id}") for id, n in zip("bcd", (1, 2, 0), strict=True)),
             ]
         )
-        scanned = await scan_streams(store, "pool", after="", limit=9)
+        scanned = await store.scan_streams("pool", after="", limit=9)
         assert [each.stream for each in scanned] == [f"pool/{id}" for id in "abcde"]
         assert [(each.is_deleted, each.has_leftovers) for each in scanned] == [
             (True, False),
@@ -119,7 +118,7 @@ class RemovalSpec(StoreSpec):
             (False, True),
             (True, False),
         ]
-        assert await scan_streams(store, "pool", after="pool/b", limit=2) == scanned[2:4]
+        assert await store.scan_streams("pool", after="pool/b", limit=2) == scanned[2:4]
         assert await store.streams("pool", after="", limit=1) == ["pool/c"]
         assert await store.streams("pool", after="pool/c", limit=9) == ["pool/d"]
 

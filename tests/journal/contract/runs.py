@@ -115,19 +115,13 @@ class RunSpec(StoreSpec):
         batch.append(noting(WAITING, stream="transferred/a"))
         assert all(isinstance(result, Appended) for result in await store.append(batch))
         everything.sort(key=lambda run: (run.step, run.begun_us, run.stream))
-        for step, until_us, limit in product((None, "", "A.y", "A", "Z"), (None, -1, 0, 2, 3), (0, 1, 5, 100)):
+        for until_us, limit in product((None, -1, 0, 2, 3), (0, 1, 5, 100)):
             wanted = [
-                run
-                for run in everything
-                if run.phase == "waiting"
-                and step in (None, run.step)
-                and (until_us is None or run.begun_us <= until_us)
+                run for run in everything if run.phase == "waiting" and (until_us is None or run.begun_us <= until_us)
             ]
             after: tuple[str, int, str] | None = None
             while True:
-                page = await store.read_runs(
-                    "transfer", "waiting", step=step, until_us=until_us, after=after, limit=limit
-                )
+                page = await store.read_runs("transfer", "waiting", until_us=until_us, after=after, limit=limit)
                 assert page == wanted[:limit]
                 if not page:
                     break

@@ -21,7 +21,6 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import archive_of
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.reading.listing import all_streams
 from actorkit.persistence.history import read_history
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
@@ -119,7 +118,7 @@ async def test_a_deleted_entity_is_in_no_listing_until_it_is_used_again(journal)
         for id in "bc":
             await system.get(Notebook, id).close()
         assert await listed(system.store) == []
-        assert len(await all_streams(system.store, "retention.notebook", after="", limit=9)) == 3
+        assert len(await system.store.scan_streams("retention.notebook", after="", limit=9)) == 3
         await system.get(Notebook, "a").note("again")
         assert await listed(system.store) == ["a"]
 
@@ -237,7 +236,7 @@ async def test_an_outcome_stays_while_its_caller_can_repeat_the_command(journal)
     clock = MovableClock()
 
     async def unused_ids(store):
-        return await all_streams(store, "cleanup.draft", after="", limit=9)
+        return [each.stream for each in await store.scan_streams("cleanup.draft", after="", limit=9)]
 
     async with node(journal, clock) as system:
         await system.get(checker, "c")()
