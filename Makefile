@@ -205,7 +205,7 @@ compare: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench.compare $(COMPARE_ARGS)
 
 plots: $(VENV)/.ready-to-develop
-	$(BIN)/python -m examples.capacity_service.plots
+	$(BIN)/python -m docs._plots
 
 format: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check --fix $(LINTED)

@@ -21,7 +21,8 @@ from msgspec import UNSET
 
 from actorkit.errors import Unavailable
 from actorkit.projection import Cause, Projections, ProjectionStopped, Table, child_key, key, on
-from examples.capacity_service.domain import (
+from examples.capacity_service.entity import Pool
+from examples.capacity_service.events import (
     Confirmed,
     Expired,
     Held,
@@ -34,9 +35,6 @@ from examples.capacity_service.domain import (
     Reserved,
     Resized,
 )
-from examples.capacity_service.entity import Pool
-
-__all__ = ["TABLES", "PoolStates", "SlotStates", "export", "run"]
 
 Changed = PoolCreatedWithSlots | PoolChanged | PoolClosed | PoolOpened
 

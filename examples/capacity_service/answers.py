@@ -8,30 +8,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 
-__all__ = [
-    "UNKNOWN_AGE_MS",
-    "AsOf",
-    "AvailabilityAnswer",
-    "ConfirmAllAnswer",
-    "Confirmation",
-    "PoolAnswer",
-    "PoolDescription",
-    "PoolEntry",
-    "PoolView",
-    "ReleaseAllAnswer",
-    "ReleaseAnswer",
-    "ReservationAnswer",
-    "ReservationPage",
-    "ReservationState",
-    "ReserveAllAnswer",
-    "ReserveAnswer",
-    "SlotAnswer",
-    "SlotView",
-    "Status",
-    "age_ms",
-    "time_text",
-]
-
 UNKNOWN_AGE_MS: Final = 2**31 - 1
 """Almost 25 days. Null, 0 or -1 would pass a client's test for freshness, and a larger number may overflow."""
 

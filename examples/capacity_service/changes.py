@@ -20,10 +20,9 @@ import actorkit
 from actorkit import ActorSystem, Rejected
 from actorkit.errors import Unavailable
 from examples.capacity_service.answers import ReserveAnswer
-from examples.capacity_service.domain import PlanNeeded, Slots
+from examples.capacity_service.domain import PlanNeeded
 from examples.capacity_service.entity import Pool
-
-__all__ = ["Changed", "change_reservation", "is_from_target"]
+from examples.capacity_service.events import Slots
 
 
 class Changed(NamedTuple):

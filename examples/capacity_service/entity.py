@@ -21,11 +21,11 @@ from examples.capacity_service.answers import (
     SlotAnswer,
     time_text,
 )
-from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange, PoolEvent, PoolState, Slots
+from examples.capacity_service.domain import Plan, PlanNeeded, PoolChange
+from examples.capacity_service.events import PoolEvent, Slots
 from examples.capacity_service.ids import full_id, made_part
 from examples.capacity_service.packed_slots import pack_numbers
-
-__all__ = ["Pool", "PoolSettings", "describe"]
+from examples.capacity_service.state import PoolState
 
 _CLOSING: Final = "close the pool"
 """The name of the reminder for ``closes_at``. A hold's reminder is named by its part, which has no space."""

@@ -8,17 +8,6 @@ and so never meet a part that a client has chosen.
 import re
 from typing import Final
 
-__all__ = [
-    "ID_PATTERN",
-    "ID_WORDS",
-    "RESERVATION_PATTERN",
-    "RESERVATION_WORDS",
-    "full_id",
-    "is_id",
-    "made_part",
-    "split_full_id",
-]
-
 _ANY: Final = "[A-Za-z0-9._:-]"
 _NO_DOT: Final = "[A-Za-z0-9_:-]"
 # Neither "." nor "..", said without lookaheads, so that generators of test data can follow.

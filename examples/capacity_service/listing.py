@@ -13,10 +13,8 @@ from msgspec import UNSET
 from actorkit import ActorSystem
 from actorkit.errors import InvalidCursor
 from examples.capacity_service.answers import ReservationAnswer, ReservationPage
-from examples.capacity_service.domain import Held, Reserved
 from examples.capacity_service.entity import Pool
-
-__all__ = ["list_reservations"]
+from examples.capacity_service.events import Held, Reserved
 
 _EVENTS_MAX: Final = 5_000
 """One page reads at most this many events, so it is short if most of them are of no interest."""

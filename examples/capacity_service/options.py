@@ -5,8 +5,6 @@ from typing import Any
 
 import click
 
-__all__ = ["Seconds"]
-
 
 class Seconds(click.FloatRange):
     """A duration. Unlike click's own range, it refuses NaN."""

@@ -11,8 +11,6 @@ import struct
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["find", "key_of", "pack_capacities", "pack_numbers"]
-
 _PRIME: Final = 0x9E3779B97F4A7C55
 """Two ids that differ only within seven characters in a row never share a key. Others do once in 10**19."""
 _KEY_BYTES: Final = 8

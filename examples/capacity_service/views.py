@@ -18,8 +18,6 @@ from actorkit.readmodel import Query, View, after, before
 from examples.capacity_service.answers import PoolEntry, PoolView, SlotView
 from examples.capacity_service.packed_slots import find, key_of
 
-__all__ = ["Filter", "RecentAnswers"]
-
 SLOTS_PER_PAGE: Final = 10_000
 """The most slots of candidates that one page checks. It bounds the time for which the node does not sell."""
 _SAMPLE_MAX: Final = 8

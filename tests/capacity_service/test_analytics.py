@@ -15,11 +15,11 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections
+from docs._plots import answers, draw
 from examples.capacity_service.analytics import TABLES, PoolStates, SlotStates, export
 from examples.capacity_service.changes import change_reservation
 from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
-from examples.capacity_service.plots import answers, draw
 from examples.capacity_service.replay.bookings import (
     CapacityRule,
     Command,

@@ -21,7 +21,7 @@ from examples.capacity_service.http.requests import (
     ReleaseRequest,
     ReserveRequest,
 )
-from examples.capacity_service.http.times import TIME_WORDS, from_us, parse_time, to_us
+from examples.capacity_service.http.times import TIME_WORDS, parse_time, to_us
 from examples.capacity_service.http.tokens import Token, decode_writes, encode_token
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, full_id, is_id, made_part, split_full_id
 from examples.capacity_service.views import Filter
@@ -116,7 +116,7 @@ def test_what_is_no_time(text: str) -> None:
 @given(st.datetimes(timezones=st.just(UTC)))
 def test_a_time_survives_its_text_and_its_microseconds(moment: datetime) -> None:
     assert parse_time(moment.isoformat().replace("+00:00", "Z")) == moment
-    assert from_us(to_us(moment)) == moment
+    assert datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=to_us(moment)) == moment
     encoded = msgspec.json.decode(msgspec.json.encode(moment))
     assert parse_time(encoded) == moment
 

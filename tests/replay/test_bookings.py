@@ -62,10 +62,9 @@ def test_a_reservation_comes_before_its_own_release_even_on_the_same_day() -> No
     assert all(ops == ["reserve", "release"] for ops in at_us.values())
 
 
-def test_the_seed_decides_the_times_and_nothing_else_does() -> None:
+def test_the_stream_does_not_depend_on_the_order_of_the_bookings() -> None:
     bookings = [booking(number) for number in range(1, 50)]
-    assert command_stream(bookings, seed=1) == command_stream(list(reversed(bookings)), seed=1)
-    assert command_stream(bookings, seed=1) != command_stream(bookings, seed=2)
+    assert command_stream(bookings) == command_stream(list(reversed(bookings)))
 
 
 def test_a_stay_takes_a_slot_or_a_pool_for_each_of_its_nights() -> None:

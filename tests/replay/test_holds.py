@@ -12,7 +12,7 @@ from examples.capacity_service.replay.bookings import Command, command_stream, w
 from examples.capacity_service.replay.client import Response, ServiceClient
 from examples.capacity_service.replay.driver import Driver
 from examples.capacity_service.replay.history import Histories
-from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
+from examples.capacity_service.replay.holds import is_confirmed, wait_for_expiry
 from tests.capacity_service.service import serving, settings
 from tests.processes.nodes import processes
 from tests.replay.real_bookings import real_bookings
@@ -109,4 +109,4 @@ async def test_the_driver_notices_a_wrong_answer_to_a_confirmation(abandoned, st
 
 def test_a_confirmation_that_keeps_its_expiry_does_not_count():
     body = b'{"reservation_id": "a~b1", "held": 1, "status": "held", "expires_at": "2030-01-01T00:00:00Z"}'
-    assert outcome_of_confirmation(Response(200, body, 1, 0, 0), ["a~b1"], atomic=False) == "not confirmed"
+    assert not is_confirmed(Response(200, body, 1, 0, 0), ["a~b1"], atomic=False)

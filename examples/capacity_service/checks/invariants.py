@@ -23,17 +23,6 @@ import msgspec
 from actorkit.journal.protocols import Recorded
 from actorkit.testing.checkers import History, Operation, Outcome, Violation
 
-__all__ = [
-    "PoolFacts",
-    "check_all_or_nothing",
-    "check_holds_ended",
-    "check_listed",
-    "check_moves",
-    "check_pools",
-    "expiries",
-    "pools_of",
-]
-
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _GRANTING = ("reserve", "hold", "arrive")
 

@@ -29,8 +29,6 @@ import msgspec
 
 from actorkit.testing.checkers import Model, Operation, Outcome, PersistentMap
 
-__all__ = ["Granted", "PoolModel", "PoolSeen"]
-
 _DAY_US = 24 * 3600 * 1_000_000
 _CAPACITY_MAX = 1_000_000_000
 _ATTRIBUTES = ("region", "starts_at", "ends_at", "labels")

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import click
 
-__all__ = ["COLUMNS", "compact", "compacted"]
-
 COLUMNS = ("hotel", "arrival", "lead_days", "nights", "released")
 
 HOTELS = {"Resort Hotel": "resort", "City Hotel": "city"}

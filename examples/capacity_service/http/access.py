@@ -15,8 +15,6 @@ from actorkit.operations import is_foreign_page, is_local
 from actorkit.problems import Problem
 from examples.capacity_service.http.page_access import is_own_page
 
-__all__ = ["Access", "BearerTokens", "is_loopback"]
-
 _ROLES: Final = ("read", "sell")
 _FOR_READERS: Final = (
     "/rpc/availability",

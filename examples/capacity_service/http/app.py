@@ -22,8 +22,6 @@ from examples.capacity_service.http.page_access import SYSTEM, add_cors_headers,
 from examples.capacity_service.http.parameters import check_names
 from examples.capacity_service.http.routes import Calls
 
-__all__ = ["application"]
-
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 BODY_MAX_BYTES: Final = 64 << 10

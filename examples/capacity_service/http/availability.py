@@ -29,8 +29,6 @@ from examples.capacity_service.http.requests import (
 from examples.capacity_service.http.tokens import TOKEN_HEADER, Token, decode_writes
 from examples.capacity_service.views import Filter, RecentAnswers
 
-__all__ = ["Availability"]
-
 READ_YOUR_WRITES_MAX_S: Final = 2.0
 _AT_ONCE: Final = 100
 """The most events in one write. A slow client skips the values that become outdated meanwhile."""

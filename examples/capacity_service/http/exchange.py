@@ -9,8 +9,6 @@ from actorkit.http import Caller
 from actorkit.problems import Problem
 from examples.capacity_service.http.requests import Body
 
-__all__ = ["CALLER", "JSON", "STATUSES", "encode", "json_response", "read"]
-
 CALLER: Final = web.RequestKey("caller", Caller)
 JSON: Final = "application/json"
 STATUSES: Final = {

@@ -36,8 +36,6 @@ from examples.capacity_service.http.times import TIME_MAX_CHARS, TIME_PATTERN
 from examples.capacity_service.http.tokens import TOKEN_PATTERN
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 
-__all__ = ["VERSION_MAX", "document"]
-
 Json = dict[str, Any]
 
 VERSION_MAX: Final = 10**18 - 1
@@ -154,7 +152,7 @@ _SERVED_BY: Final = _token_header(
 _OWNER: Final = _token_header(
     "Pool-Owner",
     "A hint: the token of the node that owns the pool, which answers requests about it without a hop. Absent if the "
-    "owner is unknown, or the request was rejected before its pool was read.",
+    "owner is unknown, or the request has not called the pool.",
     required=False,
 )
 _ABOUT_ONE_POOL: Final = (PoolAnswer, ReserveAnswer, ReleaseAnswer, PoolDescription, ReservationAnswer, ReservationPage)

@@ -8,7 +8,6 @@ import math
 import shlex
 import time
 from functools import cached_property
-from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
@@ -26,22 +25,21 @@ from examples.capacity_service.http.access import BearerTokens, is_loopback
 from examples.capacity_service.http.page_access import content_security_policy, page_pass
 from examples.capacity_service.http.page_search import Searches
 
-__all__ = ["FILES", "PageState", "serve_file"]
-
 MAPPED_POOLS: Final = 240
 LATEST_POOLS: Final = 5
 CHANGES_AT_ONCE: Final = 500
 SHARED_S: Final = 0.25
 SUMS: Final = {"capacity": "capacity", "remaining": "remaining", "events": "version"}
 
-_OWN: Final = Path(__file__).parent / "static"
-_CONSOLE: Final = files("actorkit._node.console") / "static"
+_STATIC: Final = Path(__file__).parent / "static"
+_MEDIA_TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 FILES: Final = {
-    "/": ((_OWN / "index.html").read_bytes(), "text/html"),
-    **{f"/page/{file.name}": (file.read_bytes(), "text/javascript") for file in _OWN.glob("*.js")},
-    "/page/page.css": ((_OWN / "page.css").read_bytes(), "text/css"),
-    "/page/console.css": ((_CONSOLE / "console.css").read_bytes(), "text/css"),
-    "/page/logo.svg": ((_CONSOLE / "logo.svg").read_bytes(), "image/svg+xml"),
+    "/": ((_STATIC / "index.html").read_bytes(), "text/html"),
+    **{
+        f"/page/{file.name}": (file.read_bytes(), media_type)
+        for suffix, media_type in _MEDIA_TYPES.items()
+        for file in _STATIC.glob(f"*{suffix}")
+    },
 }
 """The body and media type of each path. They hold no data, so they need no token."""
 

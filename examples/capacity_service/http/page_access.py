@@ -14,8 +14,6 @@ from aiohttp import web
 
 from actorkit import ActorSystem
 
-__all__ = ["SYSTEM", "add_cors_headers", "content_security_policy", "is_own_page", "page_pass"]
-
 SYSTEM: Final = web.AppKey("system", ActorSystem)
 
 _host_and_port: Final = re.compile(r"([A-Za-z0-9.-]+):[0-9]+").fullmatch

@@ -10,8 +10,6 @@ from actorkit.readmodel import View
 from examples.capacity_service.answers import PoolEntry
 from examples.capacity_service.packed_slots import find, key_of
 
-__all__ = ["Found", "Searches"]
-
 ROWS: Final = 10
 SEARCH_MAX_CHARS: Final = 256
 KEPT_MAX: Final = 100

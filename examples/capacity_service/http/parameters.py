@@ -9,8 +9,6 @@ from actorkit.problems import Problem
 from examples.capacity_service.http.openapi import VERSION_MAX
 from examples.capacity_service.http.times import parse_time, restore_plus, to_us
 
-__all__ = ["check_names", "moment"]
-
 _is_version: Final = re.compile(r"(0|[1-9][0-9]{0,17})(\.0+)?").fullmatch
 _FILTERS: Final = ("pool_ids", "region", "starts_before", "ends_after", "labels", "min_remaining", "slots")
 _TAKEN: Final = {

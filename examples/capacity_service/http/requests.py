@@ -33,29 +33,6 @@ from examples.capacity_service.ids import (
 )
 from examples.capacity_service.views import Filter
 
-__all__ = [
-    "ITEMS_MAX",
-    "KEY_MAX_CHARS",
-    "POOLS_PER_PAGE",
-    "AvailabilityRequest",
-    "Body",
-    "ChangeRequest",
-    "ConfirmAllRequest",
-    "ConfirmRequest",
-    "ListRequest",
-    "PoolRequest",
-    "ReleaseAllRequest",
-    "ReleaseRequest",
-    "ReserveAllRequest",
-    "ReserveRequest",
-    "invalid_cursor",
-    "or_none",
-    "parse_list_query",
-    "parse_query",
-    "scoped_key",
-]
-
-
 ITEMS_MAX: Final = 64
 """The most items of an all-or-nothing request. Each is one call, and a transaction takes this many calls."""
 POOLS_PER_PAGE: Final = 1_000

@@ -16,8 +16,6 @@ from examples.capacity_service.entity import Pool
 from examples.capacity_service.http.requests import KEY_MAX_CHARS, Body, ReserveRequest, or_none, scoped_key
 from examples.capacity_service.http.tokens import Token, encode_writes
 
-__all__ = ["EACH_MAX", "Batch", "ReserveEachAnswer", "ReserveEachItem", "ReserveEachRequest"]
-
 EACH_MAX: Final = 256
 _KEY_REUSED: Final = 422
 

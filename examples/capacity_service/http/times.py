@@ -4,8 +4,6 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-__all__ = ["TIME_MAX_CHARS", "TIME_PATTERN", "TIME_WORDS", "from_us", "parse_time", "restore_plus", "to_us"]
-
 _TIME: Final = (
     r"[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])"
     r"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,9})?"
@@ -40,7 +38,3 @@ def restore_plus(text: str) -> str:
 def to_us(time: datetime) -> int:
     """Microseconds since 1970 UTC, exactly."""
     return (time - _EPOCH) // _MICROSECOND
-
-
-def from_us(us: int) -> datetime:
-    return _EPOCH + timedelta(microseconds=us)

@@ -12,8 +12,6 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 from zlib import crc32
 
-__all__ = ["TOKEN_HEADER", "TOKEN_PATTERN", "Token", "decode_writes", "encode_token", "encode_writes"]
-
 TOKEN_HEADER: Final = "X-Consistency-Token"  # noqa: S105 - a name
 TOKEN_PATTERN: Final = r"^[A-Za-z0-9+/]{1,1022}={0,2}\Z"  # noqa: S105 - not a secret
 _CHECKSUM_BYTES: Final = 4

@@ -13,9 +13,7 @@ from urllib.parse import quote
 
 from actorkit.cli.node_options import host_and_port, placed, variable
 from actorkit.journal.urls import redact
-from examples.capacity_service.process.program import IN_A_CLONE, Program, without_secret
-
-__all__ = ["run_local_cluster"]
+from examples.capacity_service.process.program import Program, without_secret
 
 _HOST = "127.0.0.1"
 _OPERATIONS = "127.0.0.1:9180"
@@ -73,12 +71,7 @@ Look inside with a node's sign-in link, or with the journal's token: http://{ope
 
 
 async def run_local_cluster(
-    nodes: int,
-    base_http: int,
-    journal: str,
-    say: Callable[[str], None],
-    program: Program = IN_A_CLONE,
-    log_level: str = "warning",
+    nodes: int, base_http: int, journal: str, say: Callable[[str], None], program: Program, log_level: str
 ) -> int:
     """Run the nodes until all have exited. Return the first exit status that is not 0, or else 0.
 

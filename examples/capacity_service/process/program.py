@@ -5,8 +5,6 @@ import shlex
 import sys
 from typing import Final, NamedTuple
 
-__all__ = ["IN_A_CLONE", "Program", "without_secret"]
-
 _PASSWORD: Final = re.compile(r"(?<=://)([^/:]*:).*(?=@)|([?&]\w*password=)[^&]*")
 
 

@@ -1,7 +1,7 @@
 """Turns real bookings into a stream of commands, and computes the capacities of the pools.
 
 A booking takes one room on each of its nights at the moment it was made, and gives them back when it was cancelled.
-The data knows days only, so each moment is spread within its day by a hash: the same seed always gives the same stream.
+The data knows days only, so each moment is spread within its day by a hash: every run has the same stream.
 This module does no I/O. ``driver`` sends the stream to a service.
 """
 
@@ -13,20 +13,6 @@ from functools import lru_cache
 from hashlib import blake2b
 from math import ceil
 from typing import Literal, NamedTuple
-
-__all__ = [
-    "ABANDONED_HOLD_S",
-    "WHOLE_POOL",
-    "Booking",
-    "CapacityRule",
-    "Command",
-    "Item",
-    "capacities_of",
-    "command_stream",
-    "parse_bookings",
-    "peak_demand",
-    "with_holds",
-]
 
 DAY_US = 24 * 60 * 60 * 1_000_000
 EPOCH = date(1970, 1, 1)
@@ -116,14 +102,12 @@ def parse_bookings(lines: Iterable[str]) -> list[Booking]:
     return bookings
 
 
-def command_stream(
-    bookings: Iterable[Booking], *, branches: int = 1, limit: int | None = None, seed: int = 0
-) -> list[Command]:
+def command_stream(bookings: Iterable[Booking], *, branches: int = 1, limit: int | None = None) -> list[Command]:
     """Return the bookings' commands, ordered by time. ``limit`` keeps only the earliest bookings.
 
     With several ``branches``, the bookings of the hotel ``city`` are dealt out to ``city-1``, ``city-2`` and so on.
     """
-    made = sorted((_made_at_us(booking, seed), booking) for booking in bookings)
+    made = sorted((_made_at_us(booking), booking) for booking in bookings)
     commands: list[Command] = []
     for reserved_at_us, booking in made[:limit]:
         hotel = booking.hotel
@@ -132,18 +116,18 @@ def command_stream(
         nights = _nights(booking.arrival, booking.nights)
         commands.append(Command(reserved_at_us, booking.number, "reserve", hotel, nights))
         if booking.released is not None:
-            released_at_us = _released_at_us(booking.released, reserved_at_us, booking.number, seed)
+            released_at_us = _released_at_us(booking.released, reserved_at_us, booking.number)
             commands.append(Command(released_at_us, booking.number, "release", hotel, nights))
     commands.sort()
     return commands
 
 
-def with_holds(stream: Sequence[Command], *, abandoned: float, seed: int = 0) -> list[Command]:
+def with_holds(stream: Sequence[Command], *, abandoned: float) -> list[Command]:
     """Turn each reservation into a hold. The share ``abandoned`` of the bookings expires, and the rest is confirmed."""
     released_at_us = {command.booking: command.at_us for command in stream if command.op == "release"}
     commands: list[Command] = []
     for command in stream:
-        is_abandoned = _spread("abandon", command.booking, seed) < abandoned
+        is_abandoned = _spread("abandon", command.booking) < abandoned
         if command.op == "release":
             if not is_abandoned:
                 commands.append(command)
@@ -188,23 +172,23 @@ def _nights(arrival: date, nights: int) -> tuple[str, ...]:
     return tuple(str(arrival + timedelta(days=day)) for day in range(max(1, nights)))
 
 
-def _made_at_us(booking: Booking, seed: int) -> int:
+def _made_at_us(booking: Booking) -> int:
     day = booking.arrival - timedelta(days=booking.lead_days)
-    return _start_us(day) + int(_spread("reserve", booking.number, seed) * DAY_US)
+    return _start_us(day) + int(_spread("reserve", booking.number) * DAY_US)
 
 
-def _released_at_us(day: date, reserved_at_us: int, number: int, seed: int) -> int:
+def _released_at_us(day: date, reserved_at_us: int, number: int) -> int:
     """Return a time within the day, and after the booking was made."""
     earliest_us = max(_start_us(day), reserved_at_us + 1)
     latest_us = _start_us(day) + DAY_US
-    return earliest_us + int(_spread("release", number, seed) * max(0, latest_us - earliest_us))
+    return earliest_us + int(_spread("release", number) * max(0, latest_us - earliest_us))
 
 
 def _start_us(day: date) -> int:
     return (day - EPOCH).days * DAY_US
 
 
-def _spread(what: str, number: int, seed: int) -> float:
+def _spread(what: str, number: int) -> float:
     """Return a number in [0, 1) that is the same in every run."""
-    digest = blake2b(f"{seed}/{what}/{number}".encode(), digest_size=7).digest()
+    digest = blake2b(f"0/{what}/{number}".encode(), digest_size=7).digest()
     return int.from_bytes(digest, "big") / (1 << 56)

@@ -21,21 +21,6 @@ import msgspec
 from actorkit import RetryBudget
 from examples.capacity_service.replay.hints import OwnerHints
 
-__all__ = [
-    "AvailabilityAnswer",
-    "ConfirmAllAnswer",
-    "GaveUp",
-    "PoolAnswer",
-    "Problem",
-    "ReleaseAllAnswer",
-    "ReleaseAnswer",
-    "ReservationAnswer",
-    "ReserveAllAnswer",
-    "ReserveAnswer",
-    "Response",
-    "ServiceClient",
-]
-
 BACKOFF_MIN_S = 0.025
 BACKOFF_MAX_S = 2.0
 """Jitter makes each pause up to twice as long."""
@@ -160,15 +145,6 @@ class Response(NamedTuple):
 class GaveUp(Exception):
     """No node gave a final answer within ``patience_s``."""
 
-    def __init__(self, what: str, patience_s: float, last: str) -> None:
-        super().__init__(what, patience_s, last)
-        self.what = what
-        self.patience_s = patience_s
-        self.last = last
-
-    def __str__(self) -> str:
-        return f"{self.what}: no final answer for {self.patience_s:g} s; the last attempt ended with {self.last}"
-
 
 class _Unreachable(Exception):
     """The node that the request was meant for accepts no connection."""
@@ -264,7 +240,9 @@ class ServiceClient:
             wait_s = self._pause_s(max(wait_s, backoff_s))
             backoff_s = min(BACKOFF_MAX_S, backoff_s * 2)
             if time.perf_counter() - started_s + wait_s > self.patience_s:
-                raise GaveUp(f"{method} {path}", self.patience_s, failure)
+                raise GaveUp(
+                    f"{method} {path}: no final answer for {self.patience_s:g} s; the last attempt ended with {failure}"
+                )
             await asyncio.sleep(wait_s)
 
     def _pause_s(self, wanted_s: float) -> float:

@@ -10,18 +10,17 @@ import math
 import secrets
 import sys
 import time
-from collections.abc import Coroutine
-from contextlib import ExitStack, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, BinaryIO
 
 import click
 from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table
-lazy import uvloop
 
+import actorkit
 from examples.capacity_service.http.access import BearerTokens
 from examples.capacity_service.http.requests import ITEMS_MAX
 from examples.capacity_service.options import Seconds
@@ -38,12 +37,9 @@ from examples.capacity_service.replay.driver import Driver, Figures
 from examples.capacity_service.replay.history import Histories
 from examples.capacity_service.replay.reads import Reads
 
-__all__ = ["replay"]
-
 BOOKINGS_FILE = Path(__file__).parents[1] / "data" / "hotel_bookings.csv.gz"
 PERCENTILES = (50.0, 90.0, 99.0, 99.9, 100.0)
 PROGRESS_INTERVAL_S = 0.2
-ABANDON_PERCENT = 5
 BRANCHES = 5
 """The data has two hotels. Ten give each of three nodes some to lose."""
 
@@ -139,7 +135,7 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
 @click.option(
     "--abandon-percent",
     type=click.IntRange(0, 100),
-    default=ABANDON_PERCENT,
+    default=5,
     help="With --holds, the percentage of bookings whose hold is left to expire.",
 )
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=64, help="The number of commands in flight.")
@@ -178,11 +174,11 @@ def replay(
     prefix: str,
     reads: int,
     report: Path | None,
-    atomic: bool = False,
-    owner_hints: bool = True,
-    holds: bool = False,
-    abandon_percent: int = ABANDON_PERCENT,
-    token: str = "",
+    atomic: bool,
+    owner_hints: bool,
+    holds: bool,
+    abandon_percent: int,
+    token: str,
 ) -> None:
     """Replay real hotel bookings and check the results.
 
@@ -190,7 +186,7 @@ def replay(
     the service does not answer within --timeout-s.
     """
     console = Console()
-    if not holds and _was_given("abandon_percent"):
+    if not holds and click.get_current_context().get_parameter_source("abandon_percent") is not ParameterSource.DEFAULT:
         raise click.BadParameter("only a hold can be abandoned, so add --holds", param_hint="--abandon-percent")
     if branches is None and atomic:
         branches = 1
@@ -209,10 +205,21 @@ def replay(
         client = ServiceClient(
             urls, connections=concurrency, patience_s=patience, follow_hints=owner_hints, token=token
         )
+        figures = Figures()
+        asked = Reads(client, urls, histories, per_command=reads, differs=figures.differs)
+        driver = Driver(
+            client,
+            stream,
+            histories,
+            concurrency=concurrency,
+            speed=speed,
+            report=opened,
+            reads=asked,
+            figures=figures,
+            atomic=atomic,
+        )
         try:
-            driver, asked, took_s = _run(
-                _replay(console, client, urls, stream, histories, concurrency, speed, reads, opened, atomic)
-            )
+            took_s = actorkit.run(_replay(console, client, driver, urls, len(stream), len(histories.capacities)))
         except* (GaveUp, RuntimeError) as failures:
             raise click.ClickException(str(_first(failures))) from failures
     _summarize(console, "transactions" if atomic else "commands", driver.figures, client.retries, took_s)
@@ -229,53 +236,28 @@ def replay(
         sys.exit(1)
 
 
-def _was_given(parameter: str) -> bool:
-    return click.get_current_context().get_parameter_source(parameter) is not ParameterSource.DEFAULT
-
-
 def _too_long(stream: list[Command]) -> dict[int, int]:
     """Return the number of nights of each booking that does not fit in one request."""
     return {command.booking: len(command.nights) for command in stream if len(command.nights) > ITEMS_MAX}
 
 
 async def _replay(
-    console: Console,
-    client: ServiceClient,
-    urls: tuple[str, ...],
-    stream: list[Command],
-    histories: Histories,
-    concurrency: int,
-    speed: float | None,
-    reads_per_command: int,
-    report: BinaryIO | None,
-    atomic: bool,
-) -> tuple[Driver, Reads, float]:
-    figures = Figures()
+    console: Console, client: ServiceClient, driver: Driver, urls: tuple[str, ...], commands: int, pools: int
+) -> float:
+    """Return the seconds that the commands took."""
     async with client:
-        reads = Reads(client, urls, histories, per_command=reads_per_command, differs=figures.differs)
-        driver = Driver(
-            client,
-            stream,
-            histories,
-            concurrency=concurrency,
-            speed=speed,
-            report=report,
-            reads=reads,
-            figures=figures,
-            atomic=atomic,
-        )
-        console.print(f"creating {len(histories.capacities):,} pools")
+        console.print(f"creating {pools:,} pools")
         await driver.create_pools(key=f"create-{secrets.token_hex(8)}")
         started_s = time.perf_counter()
-        await _with_progress(console, driver, len(stream))
+        await _with_progress(console, driver, commands)
         took_s = time.perf_counter() - started_s
-        console.print(f"checking {figures.sent:,} answers and {len(histories.capacities):,} pools")
+        console.print(f"checking {driver.figures.sent:,} answers and {pools:,} pools")
         await driver.compare_pools()
         for url in urls:
             console.print(f"comparing what {url} shows as available")
             if not await driver.compare_availability(url):
                 console.print(f"{url} is no longer reachable, so it was not checked", style="yellow")
-        return driver, reads, took_s
+        return took_s
 
 
 async def _with_progress(console: Console, driver: Driver, total: int) -> None:
@@ -318,31 +300,13 @@ def _summarize(console: Console, title: str, figures: Figures, retries: int, too
     ):
         counts.add_row(name, value)
     console.print(counts)
-
-    latencies = Table(title="latency in ms, retries included")
-    latencies.add_column("")
-    for percentile in PERCENTILES:
-        latencies.add_column("max" if percentile == PERCENTILES[-1] else f"p{percentile:g}", justify="right")
-    for op, values_s in figures.latencies_s.items():
-        if values_s:
-            values_s.sort()
-            latencies.add_row(op, *(f"{_percentile(values_s, percentile) * 1e3:.1f}" for percentile in PERCENTILES))
-    console.print(latencies)
+    latencies_ms = {op: [1e3 * each for each in values_s] for op, values_s in figures.latencies_s.items()}
+    console.print(_percentiles("latency in ms, retries included", latencies_ms))
 
 
 def _summarize_reads(console: Console, reads: Reads, took_s: float) -> None:
-    table = Table(title="availability, at all nodes in turn")
-    table.add_column("")
-    for percentile in PERCENTILES:
-        table.add_column("max" if percentile == PERCENTILES[-1] else f"p{percentile:g}", justify="right")
-    for name, values in (
-        ("latency in ms", [1e3 * each for each in reads.latencies_s]),
-        ("reported staleness in ms", reads.oldest_ms),
-    ):
-        if values:
-            ordered = sorted(map(float, values))
-            table.add_row(name, *(f"{_percentile(ordered, percentile):.1f}" for percentile in PERCENTILES))
-    console.print(table)
+    rows = {"latency in ms": [1e3 * each for each in reads.latencies_s], "reported staleness in ms": reads.oldest_ms}
+    console.print(_percentiles("availability, at all nodes in turn", rows))
     console.print(
         f"{reads.asked:,} asked, {reads.asked / took_s:,.0f} per second; {len(reads.unanswered):,} not answered"
     )
@@ -355,10 +319,18 @@ def _conclude(console: Console, figures: Figures, pools: int) -> None:
         console.print(f"{figures.differing:,} differences from the recomputed results", style="bold red")
         console.print("(If these pools were used before with other options, choose another --prefix.)", style="red")
     else:
-        console.print(
-            f"0 differences: all answers and {pools:,} pools are correct on every node.",
-            style="bold green",
-        )
+        console.print(f"0 differences: all answers and {pools:,} pools are correct on every node.", style="bold green")
+
+
+def _percentiles(title: str, rows: Mapping[str, Sequence[float]]) -> Table:
+    table = Table("", title=title)
+    for percentile in PERCENTILES:
+        table.add_column("max" if percentile == PERCENTILES[-1] else f"p{percentile:g}", justify="right")
+    for name, values in rows.items():
+        if values:
+            ordered = sorted(values)
+            table.add_row(name, *(f"{_percentile(ordered, percentile):.1f}" for percentile in PERCENTILES))
+    return table
 
 
 def _percentile(ordered: list[float], percentile: float) -> float:
@@ -372,12 +344,3 @@ def _first(failures: BaseExceptionGroup[Exception]) -> BaseException:
     while isinstance(failure, BaseExceptionGroup):
         failure = failure.exceptions[0]
     return failure
-
-
-def _run[R](main: Coroutine[Any, Any, R]) -> R:
-    """Run ``main``, on uvloop if that is installed."""
-    loop_factory = None
-    with suppress(ImportError):
-        loop_factory = uvloop.new_event_loop
-    with asyncio.Runner(loop_factory=loop_factory) as runner:
-        return runner.run(main)

@@ -24,10 +24,8 @@ from examples.capacity_service.replay.client import (
     ServiceClient,
 )
 from examples.capacity_service.replay.history import Entry, Histories, Kind, PoolFigures
-from examples.capacity_service.replay.holds import outcome_of_confirmation, wait_for_expiry
+from examples.capacity_service.replay.holds import is_confirmed, wait_for_expiry
 from examples.capacity_service.replay.reads import AvailabilityBody, Reads
-
-__all__ = ["DIFFERENCES_KEPT", "Driver", "Figures"]
 
 DIFFERENCES_KEPT = 20
 """The number of differences that are kept as text. All are counted."""
@@ -353,7 +351,7 @@ class Driver:
 
     def _read_confirmation(self, command: Command, items: Sequence[Item], answer: Response) -> list[_Read]:
         full_ids = self._reservation_ids[command.booking]
-        if outcome_of_confirmation(answer, full_ids, atomic=self._atomic) != "confirmed":
+        if not is_confirmed(answer, full_ids, atomic=self._atomic):
             raise _WrongAnswer("the hold was paid in time")
         self.figures.confirmed += 1
         for item in items:

@@ -9,8 +9,6 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Final
 
-__all__ = ["OwnerHints"]
-
 POOLS_MAX: Final = 200_000
 """The number of pools whose owners a client remembers; about 250 bytes each."""
 

@@ -15,8 +15,6 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
-__all__ = ["Entry", "Histories", "Kind", "PoolFigures"]
-
 
 class Kind(IntEnum):
     """What an answer reports. The entries of one version are checked in this order."""

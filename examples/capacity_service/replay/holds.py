@@ -15,8 +15,6 @@ from examples.capacity_service.replay.client import (
     ServiceClient,
 )
 
-__all__ = ["outcome_of_confirmation", "wait_for_expiry"]
-
 POLL_S = 0.25
 
 
@@ -50,17 +48,12 @@ async def _version_after(client: ServiceClient, reservation_id: str, pool_id: st
     raise RuntimeError(f"The hold {reservation_id} has expired, but its release got {answer.described}")
 
 
-def outcome_of_confirmation(answer: Response, reservation_ids: Sequence[str], *, atomic: bool) -> str:
-    """Return ``confirmed`` if each reservation now holds its unit without an expiry. Otherwise name the failure."""
+def is_confirmed(answer: Response, reservation_ids: Sequence[str], *, atomic: bool) -> bool:
+    """Return whether each reservation now holds its unit without an expiry. Raises ``msgspec.DecodeError``."""
     if not answer.ok:
-        return answer.problem.name
-    try:
-        if atomic:
-            found = msgspec.json.decode(answer.body, type=ConfirmAllAnswer).reservations
-        else:
-            found = [msgspec.json.decode(answer.body, type=ReservationAnswer)]
-    except msgspec.DecodeError as error:
-        return f"undecodable: {error}"
-    if found != [ReservationAnswer(each, held=1, status="held") for each in reservation_ids]:
-        return "not confirmed"
-    return "confirmed"
+        return False
+    if atomic:
+        found = msgspec.json.decode(answer.body, type=ConfirmAllAnswer).reservations
+    else:
+        found = [msgspec.json.decode(answer.body, type=ReservationAnswer)]
+    return found == [ReservationAnswer(each, held=1, status="held") for each in reservation_ids]

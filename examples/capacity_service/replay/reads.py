@@ -18,8 +18,6 @@ import msgspec
 from examples.capacity_service.replay.client import AvailabilityAnswer, ServiceClient
 from examples.capacity_service.replay.history import Entry, Histories, Kind
 
-__all__ = ["AvailabilityBody", "Reads", "Unanswered"]
-
 POOLS_PER_READ = 8
 POOLS_REMEMBERED = 1_000
 
@@ -61,7 +59,7 @@ class Reads:
         self.asked = 0
         self.unanswered: list[Unanswered] = []
         self.latencies_s: list[float] = []
-        self.oldest_ms: list[int] = []
+        self.oldest_ms: list[float] = []
         """The age that each answer reported."""
         self._client = client
         self._urls = list(urls)

@@ -18,9 +18,7 @@ import duckdb
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
-__all__ = ["answers", "draw"]
-
-_PROJECT = Path(__file__).parents[2]
+_PROJECT = Path(__file__).parents[1]
 _PAGE = _PROJECT / "docs" / "tutorials" / "analytics.md"
 _HTTP = "127.0.0.1:8099"
 
@@ -82,7 +80,7 @@ def main() -> None:
             node.wait()
         for picture, (title, columns, rows) in answers(Path(directory) / "states").items():
             draw(title, columns, rows, _PROJECT / "docs" / "images" / picture)
-            print(f"docs/images/{picture}")
+            print(f"docs/images/{picture}")  # noqa: T201
 
 
 if __name__ == "__main__":
