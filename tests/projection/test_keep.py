@@ -126,3 +126,20 @@ async def test_a_reader_that_has_fallen_behind_stops_until_the_loss_is_accepted(
         await catch_up(one, url, reader)
     assert (await cli(url, "accept-loss", "rental" if reader is Sums else "mails")).exit_code == 0
     await catch_up(one, url, reader)
+
+
+@on_sqlite
+@pytest.mark.parametrize("reader", [Sums, Mails()])
+async def test_a_reader_that_has_caught_up_goes_on_when_its_entity_gets_keep(one, url, reader, monkeypatch):
+    await one.dock.rent(1)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(Dock, "__keep__", None)
+        earlier_release.setattr(Dock, "__keep_events__", None)
+        await catch_up(one, url, reader)
+    await one.expire()
+    assert await one.records() == [(2, STATE)]
+    await one.dock.rent(2)
+    async with Projections(one.system, url, [reader]) as readers:
+        await readers.caught_up(reader)
+        if reader is Sums:
+            assert await ask(readers, ROWS) == [("a", 3)]

@@ -75,6 +75,19 @@ def lines(version=1, *, ordered=False):
     return Lines()
 
 
+class LikeATable(Projection, name="line", entities=[Order]):
+    """It has one table of its own name, with an id as the key, and a method for deletions."""
+
+    table = sa.Table("line", sa.MetaData(), sa.Column("id", sa.Text, primary_key=True), sa.Column("units", sa.Integer))
+
+    @on(Sold)
+    async def sold(self, event: Sold, db) -> None:
+        await db.execute(self.table.insert().values(id="all", units=event.units))
+
+    @on(Deleted)
+    async def deleted(self, event: Deleted, db) -> None: ...
+
+
 def kept(least=1.0):
     """A table that keeps its rows. With ``least=0``, it fails for a sale of no units."""
 
@@ -185,8 +198,8 @@ async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove)
 @on_sqlite
 @pytest.mark.parametrize(
     ("reader", "name", "asks"),
-    [(lines(), "lines", True), (kept(), "line", False), (Living, "line", False)],
-    ids=["projection", "kept rows", "deleted rows"],
+    [(lines(), "lines", True), (LikeATable(), "line", True), (kept(), "line", False), (Living, "line", False)],
+    ids=["projection", "projection like a table", "kept rows", "deleted rows"],
 )
 async def test_a_rebuild_asks_before_it_deletes_the_only_copy(system, url, remove, reader, name, asks):
     await system.get(Order, "a").sell(9)
