@@ -75,7 +75,7 @@ async def test_a_body_may_still_arrive_during_a_stop(app, system, monkeypatch):
         yield b"a"
         await until(lambda: hosts)
         node.stop()
-        await until(lambda: hosts[0].is_stopping)
+        await until(lambda: hosts[0].stopping.is_set())
         yield b"b"
 
     monkeypatch.setattr(Host, "admit", note_host)
