@@ -28,3 +28,8 @@ def test_the_service_imports_only_public_names():
     used = {each for file in files for each in library_names(ast.parse(file.read_text()))}
     assert ("actorkit.http", "configure_routes") in used
     assert [each for each in sorted(used) if not is_public(*each)] == []
+
+
+def test_the_service_reads_no_file_of_a_private_package():
+    files = (PROJECT / "examples" / "capacity_service").rglob("*.py")
+    assert [file.name for file in files if "actorkit._" in file.read_text()] == []
