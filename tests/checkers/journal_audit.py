@@ -11,6 +11,7 @@ by a model only (see ``linearizability``).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
 from typing import Any
 
 from actorkit._base.ids import shard_of
@@ -19,7 +20,7 @@ from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.extension.stream_starts import STREAM_START_NAMES
 from actorkit.persistence.records import stamp_of
-from actorkit.persistence.recovering.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
+from actorkit.persistence.recovering.snapshots import _CHECKSUM_BYTES, OTHER_HISTORY, UNDECODABLE_SNAPSHOT, _open
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.commits import Commit, Commits, stored_id, stored_result
 from actorkit.testing.checkers.contents import Contents, command_id_of, without_copies
@@ -300,7 +301,7 @@ def check_snapshots(
         events = contents.streams.get(stream, [])
         for snapshot in snapshots:
             before = [each for each in events if each.sequence <= snapshot.sequence]
-            restored = restore_state(entity_type, snapshot, before[-1] if before else None)
+            restored = _restored(entity_type, snapshot, before[-1] if before else None)
             if restored == OTHER_HISTORY and not may_go_back:
                 what = f"the snapshot of event {snapshot.sequence} is of an event that the journal does not have"
                 violations.append(Violation("P2", stream, what))
@@ -314,3 +315,15 @@ def check_snapshots(
                 what = f"the snapshot of event {snapshot.sequence} differs from the state that the events up to it give"
                 violations.append(Violation("P7", stream, what))
     return violations
+
+
+def _restored(entity_type: EntityType, stored: Any, event: Recorded | None) -> Any:
+    """Return a snapshot's state, decoded in one piece, or the reason why it is unusable."""
+    checksum = blake2b(stored.payload[_CHECKSUM_BYTES:], digest_size=_CHECKSUM_BYTES).digest()
+    try:
+        opened = _open(entity_type, stored, event, checksum)
+        if isinstance(opened, str):
+            return opened
+        return entity_type.state_encoding.decode(opened.state)
+    except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
+        return UNDECODABLE_SNAPSHOT

@@ -12,7 +12,7 @@ import pytest
 
 from actorkit import CallError, Event, PersistentActor, Rejected, State, applies, command, field, query
 from actorkit.persistence.recovering import slices
-from actorkit.persistence.recovering.snapshots import restore_state
+from actorkit.persistence.recovering.snapshots import restore_in_slices
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes
 from tests.persistence.bulky_states import PLACES, holding
@@ -241,7 +241,8 @@ def test_a_large_snapshot_has_its_version_while_calls_go_on_and_is_read_in_one_p
         await until_saved(system, 1)
         [snapshot] = await journal.load_snapshots("growth-hotel/a")
         [event] = await journal.read_stream("growth-hotel/a", after=999, limit=1)
-        assert len(restore_state(Hotel.entity_type, snapshot, event).by_id) == 6_000
+        restored = await restore_in_slices(Hotel.entity_type, snapshot, event)
+        assert len(restored.by_id) == 6_000
         await system.stop()
         assert system.region.services.memory.states_bytes == 0
 

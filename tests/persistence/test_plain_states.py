@@ -16,7 +16,6 @@ from actorkit.persistence.recovering.snapshots import (
     UNDECODABLE_SNAPSHOT,
     encode_state,
     restore_in_slices,
-    restore_state,
 )
 from actorkit.persistence.user_code.hidden_values import find_hidden_value, may_hide_values
 from actorkit.persistence.user_code.purity import may_change
@@ -236,7 +235,6 @@ async def test_a_snapshot_is_ignored_whatever_its_decoding_raises(nodes, draw, m
     module = draw("indexed")
     snapshot, event = await first_snapshot(nodes, module)
     monkeypatch.setattr(Indexed, "by_place", property(), raising=False)
-    assert restore_state(module.Holder.entity_type, snapshot, event) == UNDECODABLE_SNAPSHOT
     assert await restore_in_slices(module.Holder.entity_type, snapshot, event) == UNDECODABLE_SNAPSHOT
 
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, query
-from actorkit.persistence.recovering.snapshots import restore_state
+from actorkit.persistence.recovering.snapshots import restore_in_slices
 from actorkit.persistence.user_code.ordering import fields_used_by_key
 from actorkit.testing import ActorSystems
 from examples.capacity_service.entity import Pool
@@ -124,7 +124,8 @@ async def test_a_snapshot_has_the_replayed_order(nodes):
     assert system.counters.settlements == 0
     [snapshot] = await journal.load_snapshots("tests.order-store/a")
     [event] = await journal.read_stream("tests.order-store/a", after=1_000, limit=1)
-    assert list(restore_state(Store.entity_type, snapshot, event).items) == list(range(SIZE))
+    restored = await restore_in_slices(Store.entity_type, snapshot, event)
+    assert list(restored.items) == list(range(SIZE))
 
 
 KEYS = st.lists(st.sampled_from([0, 1, 300, SIZE - 2, SIZE - 1, SIZE, SIZE + 1]), max_size=4)
