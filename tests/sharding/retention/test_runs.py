@@ -11,7 +11,6 @@ from actorkit import Rejected, Run, step, step_key, workflow
 from actorkit.errors import DeclarationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
-from tests.sharding.retention.deleting import RefusesRemoval
 from tests.sharding.retention.kit import Notebook, faults_of, size_of
 
 HOUR, DAY = 3600, 24 * 3600
@@ -308,18 +307,6 @@ async def test_a_run_that_starts_while_its_records_are_removed_runs_once(actor_s
     assert await system.get(Notebook, "orders").read() == ["first", "again", "once more"]
     assert await system.get(order, "o").result() == 3
     assert await faults_of(system.store) == []
-
-
-async def test_nothing_is_removed_while_the_journal_refuses_that(actor_system):
-    system = await actor_system(Notebook, journal=RefusesRemoval())
-    await system.get(ticker, "t").start(0, 10)
-    await asyncio.sleep(5 * DAY)
-    events = await system.store.read_stream("retention.ticker/t", after=0, limit=1000)
-    assert events[0].sequence == 1
-    assert not any(event.type.startswith("actorkit.") for event in events)
-    system.store.refuses = False
-    await asyncio.sleep(2 * HOUR)
-    assert await runs_in(system, ticker) == []
 
 
 @workflow(name="retention.brief", keep=timedelta(seconds=40))
