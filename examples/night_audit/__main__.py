@@ -4,6 +4,8 @@ import asyncio
 import gzip
 import os
 import tempfile
+from collections import Counter
+from contextlib import aclosing
 from datetime import date, timedelta
 from typing import Final
 
@@ -14,7 +16,6 @@ from examples.capacity_service.replay.command import BOOKINGS_FILE
 from examples.night_audit.hotel import Booking, Night, night_audit
 
 _WEEK: Final = [date(2016, 7, 25) + timedelta(days=day) for day in range(7)]
-_FOREVER_US: Final = 1 << 62
 _ROOMS: Final = 250
 
 
@@ -23,25 +24,33 @@ def _stays() -> list[bookings.Booking]:
         return [each for each in bookings.parse_bookings(lines) if each.hotel == "resort" and each.arrival in _WEEK]
 
 
-async def _book(system: ActorSystem, stays: list[bookings.Booking]) -> None:
-    """Sends the bookings, cancellations and no-shows in the order in which they happened."""
+async def _book(system: ActorSystem, stays: list[bookings.Booking]) -> Counter[date]:
+    """Sends the bookings, cancellations and no-shows in the order in which they happened.
+
+    Returns the number of messages that they have sent to each night.
+    """
     by_number = {stay.number: stay for stay in stays}
+    messages: Counter[date] = Counter()
     for step in bookings.command_stream(stays):
         stay = by_number[step.booking]
-        booking, is_no_show = (
-            system.get(Booking, str(stay.number)),
-            step.op == "release" and stay.released == stay.arrival,
-        )
+        booking = system.get(Booking, str(stay.number))
+        is_no_show = step.op == "release" and stay.released == stay.arrival
         with actorkit.context(user="front-desk" if is_no_show else "website", request=step.key):
             if step.op == "reserve":
-                await booking.book(stay.arrival, stay.nights)
+                messages.update(await booking.book(stay.arrival, stay.nights))
+            elif is_no_show:
+                messages.update(await booking.no_show())
             else:
-                await (booking.no_show() if is_no_show else booking.cancel())
+                messages.update(await booking.cancel())
+    return messages
 
 
-async def _has_undelivered_messages(system: ActorSystem) -> bool:
-    due = await system.store.read_due(range(system.store.shards), until_us=_FOREVER_US, limit=1, skip=())
-    return bool(due.items)
+async def _wait_for_messages(system: ActorSystem, night: date, count: int) -> None:
+    """A night has one event for its opening, and one for each message."""
+    async with aclosing(system.events(Night, str(night))) as events:
+        async for event in events:
+            if event.version > count:
+                return
 
 
 async def main() -> None:
@@ -52,10 +61,9 @@ async def main() -> None:
         async with ActorSystem(journal, name="hotel", operations=operations) as system:
             for day in range((last - _WEEK[0]).days + 1):
                 await system.get(Night, str(_WEEK[0] + timedelta(days=day))).open(_ROOMS)
-            await _book(system, stays)
-            while await _has_undelivered_messages(system):
-                await asyncio.sleep(0.1)
+            messages = await _book(system, stays)
             for night in _WEEK:
+                await _wait_for_messages(system, night, messages[night])
                 await system.get(night_audit, str(night)).start()
             print(f"{len(stays)} bookings are in, and the console is at {system.console_url}. Stop with Ctrl-C.")
             print(f"Sign in with the link above, or with the output of: actorkit journal token {journal}", flush=True)

@@ -92,28 +92,33 @@ class Stay(State):
 
 
 class Booking(PersistentActor[Stay, Booked | Cancelled | NoShow], name="booking"):
-    """One stay. It takes a room in each of its nights by sending that night a message."""
+    """One stay. It takes a room in each of its nights by sending that night a message. Commands return those nights."""
 
     @command
-    def book(self, arrival: date, nights: int) -> None:
+    def book(self, arrival: date, nights: int) -> list[date]:
         self.emit(Booked(arrival, nights))
-        for night in self._nights(nights):
-            self.send(night.take_room(self.entity_id))
+        days = self._days(nights)
+        for day in days:
+            self.send(self.get(Night, str(day)).take_room(self.entity_id))
+        return days
 
     @command
-    def cancel(self) -> None:
+    def cancel(self) -> list[date]:
         self.emit(Cancelled())
-        for night in self._nights(self.state.nights):
-            self.send(night.free_room(self.entity_id))
+        return self._free_rooms(self._days(self.state.nights))
 
     @command
-    def no_show(self) -> None:
+    def no_show(self) -> list[date]:
         self.emit(NoShow())
-        for night in self._nights(self.state.nights + 1):
-            self.send(night.free_room(self.entity_id))
+        return self._free_rooms(self._days(self.state.nights + 1))
 
-    def _nights(self, count: int) -> list[Night]:
-        return [self.get(Night, str(self.state.arrival + timedelta(days=offset))) for offset in range(count)]
+    def _free_rooms(self, days: list[date]) -> list[date]:
+        for day in days:
+            self.send(self.get(Night, str(day)).free_room(self.entity_id))
+        return days
+
+    def _days(self, count: int) -> list[date]:
+        return [self.state.arrival + timedelta(days=offset) for offset in range(count)]
 
 
 @workflow

@@ -9,6 +9,9 @@ remembers sums, not wallets.
 
 In one database those positions are a consistent cut. Partitions report theirs at different times, so a reading can have
 an effect without its cause. The next reading has the cause, so money counts as missing only after that one.
+
+``Store.read_log`` is internal, and may change in any release. The audit uses it to need no database of its own, and to
+depend on as little as possible of what it checks. In your program, keep such sums in an ordered ``Projection``.
 """
 
 import asyncio

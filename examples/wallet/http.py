@@ -28,10 +28,11 @@ __all__ = ["application"]
 
 Id = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,64}\Z")]
 Amount = Annotated[str, Meta(pattern=r"^(?=.*[1-9])[0-9]{1,9}(\.[0-9]{1,2})?\Z")]
-_PHASES: Final = ("running", "waiting", "held", "stuck", "done", "refused")
+_PHASES: Final = ("running", "waiting", "held", "paused", "stuck", "done", "refused")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _ANSWER_WITHIN_S: Final = 30.0
 _ROWS_MAX: Final = 100
+_COUNTED_MAX: Final = 10_000
 SYSTEM: Final = web.AppKey("system", ActorSystem)
 AUDIT: Final = web.AppKey("audit", Audit)
 routes = web.RouteTableDef()
@@ -118,25 +119,22 @@ async def make_transfer(request: web.Request) -> web.Response:
 
 @routes.get("/transfers")
 async def phase_table(request: web.Request) -> web.Response:
-    """How many transfers are in each phase, and those of one phase: by step, the oldest first."""
-    store, shown = request.app[SYSTEM].store, request.query.get("phase", "running")
-    counts = await store.count_runs()
-    rows = await store.read_runs(transfer.name, shown, limit=_ROWS_MAX)
-    return answer(
-        {
-            "phases": {phase: counts.get((transfer.name, phase), 0) for phase in _PHASES},
-            "transfers": [
-                {
-                    "transaction_id": row.stream.partition("/")[2],
-                    "step": row.step,
-                    "tries": row.tries,
-                    "why": row.why,
-                    "begun": _EPOCH + timedelta(microseconds=row.begun_us),
-                }
-                for row in rows
-            ],
-        }
-    )
+    """How many of the newest 10,000 transfers are in each phase, and the newest transfers of one phase."""
+    system = request.app[SYSTEM]
+    shown = request.query.get("phase", "running")
+    if shown not in _PHASES:
+        return answer({"error": "invalid-request", "detail": f"phase must be one of {', '.join(_PHASES)}"}, status=400)
+    counts = dict.fromkeys(_PHASES, 0)
+    async for run in system.runs(transfer):
+        counts[run.phase] += 1
+        if sum(counts.values()) == _COUNTED_MAX:
+            break
+    page = await system.runs(transfer, phase=shown).page(_ROWS_MAX)
+    transfers = [
+        {"transaction_id": run.id, "step": run.step, "tries": run.tries, "why": run.why, "begun": run.started_at}
+        for run in page.runs
+    ]
+    return answer({"phases": counts, "transfers": transfers})
 
 
 @routes.get("/wallets/{id:[A-Za-z0-9._-]{1,64}}")

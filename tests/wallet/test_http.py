@@ -47,6 +47,7 @@ async def test_a_transfer_that_one_side_refuses_changes_nothing(wallet: Node, wa
         "t-1": "ann does not have enough money",
         "t-2": "rich would exceed the maximum balance",
     }
+    assert (await wallet.get("/transfers?phase=rejected")).status == 400
 
 
 async def test_what_is_no_amount_is_refused_before_anything_is_done(wallet: Node) -> None:
