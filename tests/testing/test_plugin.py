@@ -388,7 +388,9 @@ def test_the_plugin_loads_without_what_old_versions_of_pytest_lack() -> None:
 import pytest
 del pytest.StashKey, pytest.Config, pytest.Parser, pytest.Metafunc, pytest.TestReport
 pytest.hookimpl = lambda hookwrapper=False, tryfirst=False, trylast=False: lambda hook: hook
-import pytest_actorkit
+import inspect, pytest_actorkit
+for each in filter(inspect.isroutine, map(inspect.unwrap, vars(pytest_actorkit).values())):
+    inspect.signature(each)  # Before 8.4.2, pytest evaluates annotations.
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
