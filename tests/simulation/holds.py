@@ -31,6 +31,8 @@ from tests.capacity_service.shop import Answer, Shop
 
 _SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=20))
 _VIEWS_WITHIN_S = 5
+POOLS = ("east", "north")
+"""Two nodes own them. On one node, all calls of a transaction would run at the same virtual time."""
 
 
 def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
@@ -41,7 +43,7 @@ def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
     async def story():
         cluster = await clusters(Pool, nodes=3, settings=_SETTINGS, swarm_s=seconds * has_faults)
         clocks.append(cluster.world.nodes[0].clock)
-        shop = Shop(_Balancer(cluster, seed).send, seed, with_slots=with_slots)
+        shop = Shop(_Balancer(cluster, seed).send, seed, POOLS, with_slots)
         await shop.create_pools()
         async with shop.busy():
             await asyncio.sleep(seconds)
@@ -51,6 +53,9 @@ def run_shop(seed, *, has_faults, seconds=6.0, with_slots=()):
             latest_us = max(node.clock.wall_us() for node in cluster.world.nodes)
             for node in cluster.world.nodes:
                 node.clock.jump(12 * 3600 + (latest_us - node.clock.wall_us()) / 1e6)
+        else:
+            owners = {cluster.world.nodes[0].system.owner_of(Pool, pool) for pool in POOLS}
+            assert len(owners) == len(POOLS), "One node owns both pools. Choose other names."
         await shop.take_stock(within_s=3 + 60 * has_faults)
         await asyncio.sleep(_VIEWS_WITHIN_S)
         await shop.read_last_availability()

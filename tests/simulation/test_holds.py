@@ -3,13 +3,12 @@
 import pytest
 
 from tests.capacity_service.shop import OUTCOMES, SLOT_OUTCOMES
-from tests.simulation.holds import MUTATIONS, SLOT_MUTATIONS, run_shop
+from tests.simulation.holds import MUTATIONS, POOLS, SLOT_MUTATIONS, run_shop
 from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.slow
 
 SEEDS_MAX = 10
-BOTH = ("east", "west")
 
 
 @pytest.mark.heavy
@@ -24,7 +23,7 @@ def test_without_faults_no_request_for_slots_fails():
     """An unknown slot is rare, so one run need not have every outcome."""
     missing = OUTCOMES | SLOT_OUTCOMES
     for seed in range(1, 1 + SEEDS_MAX):
-        shop, findings = run_shop(seed, has_faults=False, seconds=8, with_slots=BOTH)
+        shop, findings = run_shop(seed, has_faults=False, seconds=8, with_slots=POOLS)
         assert not findings, "\n".join(findings)
         missing -= set(shop.did)
         if not missing:
@@ -35,7 +34,7 @@ def test_without_faults_no_request_for_slots_fails():
 @pytest.mark.verifies("P14", "P24")
 @pytest.mark.parametrize("offset", slow_after(0, range(100), long_after=2))
 def test_a_shop_with_slots_follows_its_model_under_faults(offset, sim_seed):
-    _, findings = run_shop(sim_seed + offset, has_faults=True, with_slots=BOTH[offset % 2 :])
+    _, findings = run_shop(sim_seed + offset, has_faults=True, with_slots=POOLS[offset % 2 :])
     assert not findings, "\n".join(findings)
 
 
@@ -65,5 +64,5 @@ def test_without_a_rule_of_slots_its_violation_is_found(name, sim_seed):
     mutate, text = SLOT_MUTATIONS[name]
     with mutate():
         seeds = range(sim_seed, sim_seed + SEEDS_MAX)
-        runs = (run_shop(seed, has_faults=False, seconds=2, with_slots=BOTH) for seed in seeds)
+        runs = (run_shop(seed, has_faults=False, seconds=2, with_slots=POOLS) for seed in seeds)
         assert any(text in finding for _, findings in runs for finding in findings)
