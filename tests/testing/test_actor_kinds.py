@@ -6,8 +6,10 @@ from datetime import timedelta
 import pytest
 
 from actorkit import Rejected, ShardedActor, State, StateActor, command, published, query, upcasts
-from actorkit.errors import ActorFailed, DeclarationError, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.errors import ActorFailed, DeclarationError, OutcomeUnknown, Overloaded, Unavailable, UnreadableReply
+from actorkit.persistence.failures import RepliesRemoved
 from actorkit.testing import given, golden_events, to
+from actorkit.testing.simulation.clients import Door
 
 
 class Level(State):
@@ -123,6 +125,19 @@ async def test_a_simulated_client_is_told_that_a_failed_call_has_run(simulated_c
     assert await cluster.surely(cluster.get(Pump, "a").stroke) == 1
     with pytest.raises(ActorFailed):
         await cluster.get(Pump, "a").jam()
+
+
+@pytest.mark.parametrize("kind", [UnreadableReply, RepliesRemoved])
+async def test_a_simulated_client_is_told_that_a_call_with_an_unreadable_reply_has_run(
+    simulated_cluster, monkeypatch, kind
+):
+    async def fail(*_):
+        raise kind("kit-tank/a", "its reply is gone")
+
+    cluster = await simulated_cluster(Tank)
+    monkeypatch.setattr(Door, "_call_of", fail)
+    with pytest.raises(UnreadableReply):
+        await cluster.get(Tank, "a").fill(1)
 
 
 @pytest.mark.thorough
