@@ -13,7 +13,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from actorkit.operations import NodeMetrics
-from actorkit.operations.exposition import exposition
+from actorkit.operations.exposition import collected, rendered
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "monitoring" / "alerts.yaml"
@@ -80,7 +80,7 @@ class Prometheus:
 
     def _of_the_port(self, collector):
         ours = {None, *self.projections}
-        samples = samples_of(exposition(collector))
+        samples = samples_of(rendered(collected(collector)))
         return [each for each in samples if each.labels.get("projection", each.labels.get("table")) in ours]
 
     def _name(self, name, instance, labels):

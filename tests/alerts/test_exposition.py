@@ -12,7 +12,7 @@ from prometheus_client import Counter as CounterMetric
 from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
 from actorkit.operations import NodeMetrics
-from actorkit.operations.exposition import exposition
+from actorkit.operations.exposition import collected, rendered
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.alerts.app import AlertShelf, AlertTill
 from tests.alerts.prometheus import promtool, samples_of
@@ -97,6 +97,6 @@ async def test_frequent_scrapes_rarely_read_the_journal_and_no_scrape_reads_noth
     await asyncio.sleep(600)
     assert reads["read_rejected"] == 0
     for _ in range(55):
-        exposition(metrics)
+        rendered(collected(metrics))
         await asyncio.sleep(1)
     assert reads["read_rejected"] == 6

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from actorkit.testing.simulation.search import FailedSeed, attempt, search, simulation_named
+from actorkit.testing.simulation.search import FailedSeed, attempt, search
 from actorkit.testing.simulation.trial import Result, Tally, Trial
 from tests.simulation.toy import RAISING, TOY, Asked, Toy
 
@@ -100,7 +100,3 @@ def test_a_trial_leaves_the_alarm_of_its_caller_running() -> None:
     attempt(TOY, TOY.trial(1), limit_s=1000)
     left_s, _ = signal.getitimer(signal.ITIMER_REAL)
     assert 0 < left_s <= 100
-
-
-def test_a_simulation_is_found_by_its_name() -> None:
-    assert simulation_named(NAME) is TOY

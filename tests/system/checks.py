@@ -14,13 +14,14 @@ import sqlalchemy as sa
 
 from actorkit import ActorkitError, CallError, Rejected, Sealed, atomically
 from actorkit._base.ids import shard_of
-from actorkit._node.admin.entities import count_entities, find_entities, read_timeline, version_at
+from actorkit._node.admin.entities import count_entities, find_entities, read_timeline
 from actorkit._node.admin.messages import pending_calls, rejected_messages
 from actorkit._node.admin.replaying import Replayer
 from actorkit._node.admin.run_timeline import read_run
 from actorkit._node.admin.runs import count_runs
 from actorkit.errors import JournalUnavailable, Unavailable
 from actorkit.journal.archive import Cleanup
+from actorkit.journal.reading.browsing import last_sequence
 from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
@@ -590,7 +591,7 @@ async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
 async def the_console_shows_every_event(model: Model, real: Deployment) -> None:
     store = real.node.system.store
     for id, shopper in model.journal.shoppers.items():
-        version = await version_at(store, f"Shopper/{id}")
+        version = await last_sequence(store, f"Shopper/{id}")
         entity_type = app.Shopper.entity_type
         timeline = await read_timeline(
             store, Replayer(store), f"Shopper/{id}", entity_type, version=version, events=999

@@ -16,11 +16,12 @@ from actorkit import (
     SystemSettings,
     workflow,
 )
-from actorkit._node.admin.entities import count_entities, entity_ids, find_entities, version_at
+from actorkit._node.admin.entities import count_entities, entity_ids, find_entities
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import archive_of
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.reading.browsing import last_sequence
 from actorkit.persistence.history import read_history
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
@@ -315,7 +316,7 @@ async def test_deleted_entities_need_no_archive(database, tmp_path):
     cold.touch()
     async with node(database.url, clock) as system:
         await system.served()
-        assert await version_at(system.store, "retention.notebook/deleted") == 6
+        assert await last_sequence(system.store, "retention.notebook/deleted") == 6
         assert (await system.state_at(Notebook, "deleted", version=6)).is_deleted
         assert await system.get(Notebook, "deleted").note.options(idempotency_key="second")("new") == 1
         for id in ("reused", "reused-later"):
