@@ -63,7 +63,7 @@ help:
 	@echo 'make check      run ruff, mypy, pyright, import-linter, and the checks of the released API and the reference'
 	@echo 'make format     format the code, and apply the fixes that ruff offers'
 	@echo 'make docs       build the manual into build/docs/html'
-	@echo 'make bench      measure actorkit against its baselines (BENCH_ARGS="latency recovery" selects some)'
+	@echo 'make bench      measure actorkit against its baselines (BENCH_ARGS="ways_in fail_over" selects some)'
 	@echo 'make clean      remove the environment, caches and build results (journals stay)'
 	@echo
 	@echo 'docs/contributing names the targets for releases and special changes.'

@@ -1,6 +1,6 @@
 """Runs the benchmarks, each in a process of its own, and shows them against their floors.
 
-``python -m bench`` runs all, ``python -m bench latency recovery`` some. The figures also go to ``bench/results``, as
+``python -m bench`` runs all, ``python -m bench ways_in fail_over`` some. The figures also go to ``bench/results``, as
 JSON.
 """
 
@@ -20,32 +20,14 @@ from rich.table import Table
 
 from bench.measure import RESULTS, run_benchmark
 
-SUBJECTS = {
-    "commands": (
-        "ask",
-        "durable_commands",
-        "keys",
-        "old_keys",
-        "messages",
-        "reminders",
-        "latency",
-        "pydantic_commands",
-        "gc_tuning",
-        "actor_kinds",
-        "catalogue",
-        "many_types",
-    ),
-    "postgres": ("durable_on_postgres", "required_standby", "standby_workflow"),
-    "http": ("http_reserve", "http_remote_reserve", "availability", "ways_in", "broadcast"),
-    "recovery": ("fail_over", "start", "many_entities", "recovery", "large_pool"),
-    "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),
-    "tables": ("tables", "rebuild", "ordered_rebuild", "table_costs"),
-    "storage": ("retention", "archive"),
-    "operations": ("diff", "console", "tracing"),
-    "cluster": ("remote_ask", "remote_region"),
-    "views": ("crowds", "followers", "pages", "replication", "own_writes", "read_model_size", "read_model_overload"),
+BENCHMARKS = {
+    "many_types": "commands.many_types",
+    "ways_in": "http.ways_in",
+    "fail_over": "recovery.fail_over",
+    "many_entities": "recovery.many_entities",
+    "replication": "views.replication",
+    "schedules": "workflows.schedules",
 }
-BENCHMARKS = {name: f"{subject}.{name}" for subject, names in SUBJECTS.items() for name in names}
 """The module of each benchmark in the standard set."""
 
 

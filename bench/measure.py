@@ -1,18 +1,17 @@
-"""What the benchmarks share: measuring in turns, the shape of a result, a directory on a real disk."""
+"""What the benchmarks share: the shape of a result, and a directory on a real disk."""
 
-import gc
 import importlib
 import logging
 import statistics
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import structlog
 
-__all__ = ["RESULTS", "interleaved", "resident_mib", "result", "run_benchmark", "scratch"]
+__all__ = ["RESULTS", "resident_mib", "result", "run_benchmark", "scratch"]
 
 RESULTS = Path(__file__).with_name("results")
 
@@ -28,23 +27,6 @@ def scratch() -> Iterator[Path]:
 def resident_mib() -> float:
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * 4096 / (1 << 20)
-
-
-async def interleaved(
-    ours: Callable[[], Awaitable[float]], floor: Callable[[], Awaitable[float]], *, rounds: int
-) -> tuple[list[float], list[float]]:
-    """Measures both in turns (A B A B), so that what else the machine does hits both; one turn each is not counted."""
-    values: list[float] = []
-    floors: list[float] = []
-    for number in range(rounds + 1):
-        gc.collect()
-        value = await ours()
-        gc.collect()
-        against = await floor()
-        if number:
-            values.append(value)
-            floors.append(against)
-    return values, floors
 
 
 def result(

@@ -1,1 +1,1 @@
-"""Throughput and latency of commands on one node."""
+"""Commands on a node with many entity types."""

@@ -19,7 +19,7 @@ from typing import Any
 from bench.compare import machine
 from bench.compare.environments import BUILD, ROOT, NotInstalled, compiled_python, has_compiler
 from bench.compare.measuring import Comparison
-from bench.compare.page import write_pages
+from bench.compare.page import RESULTS, write_pages
 from bench.compare.peers import BY_NAME, PEERS, baseline_of, compiled_side, interpreter
 from bench.compare.processes import PeerFailed, kill_with_descendants, scratch
 from bench.compare.scale.clock import require_pacer
@@ -28,7 +28,6 @@ from bench.compare.service.measuring import measure_service, measure_standby
 from bench.compare.transfers import measure_transfers
 from bench.http.baskets import measure_baskets
 
-RESULTS = Path(__file__).with_name("results.json")
 REPORT = "report"
 REPORT_MAX_S = 1_800
 TRANSFERS = "transfers"

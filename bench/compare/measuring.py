@@ -1,16 +1,28 @@
 """Measures the peers, each against the actorkit program of its group."""
 
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.peers import Peer, baseline_of, compiled_side
+from bench.compare.peers import Peer, baseline_of, compiled_side, setups_of
 from bench.compare.plans import CHECKPOINT_TIMEOUT, Load, loads_of, plan_for
 from bench.compare.processes import Postgres, scratch
 from bench.compare.subject import Rounds, Subject, running
+
+
+def keep_fastest(rates: dict[str, dict[str, list[float]]], setups: Collection[str]) -> dict[str, str]:
+    """Copies the rounds of each load's fastest setup to ``own``. Returns that setup's name, by load."""
+    fastest = {}
+    for load, sides in rates.items():
+        medians = {name: median(sides[name]) for name in setups}
+        fastest[load] = max(medians, key=medians.__getitem__)
+        sides["own"] = sides[fastest[load]]
+    return fastest
 
 
 class Comparison:
@@ -38,7 +50,10 @@ class Comparison:
         plan = plan_for(peer, quick=self._quick)
         result = {"machine": machine.describe(self._directory), "plan": asdict(plan)}
         result["postgres"] = self._postgres.settings()
-        sides = {"own": peer} if peer.is_ours else {"own": peer, "baseline": baseline_of(peer)}
+        setups = setups_of(peer)
+        sides = dict(setups)
+        if not peer.is_ours:
+            sides["baseline"] = baseline_of(peer)
         if compiled := compiled_side(peer):
             sides["compiled"] = compiled
         with ExitStack() as stack:
@@ -48,7 +63,8 @@ class Comparison:
             with ThreadPoolExecutor() as threads:  # Each form of actorkit needs only one core.
                 list(threads.map(self._warm_up, [side for side in new if side.is_ours]))
             if not peer.is_ours:
-                self._warm_up(peer)
+                for setup in setups.values():
+                    self._warm_up(setup)
             subjects = {name: self._started[side][0] for name, side in sides.items()}
             for subject in subjects.values():
                 subject.check_deduplication()  # This also activates entities that have been idle for long.
@@ -57,8 +73,12 @@ class Comparison:
                 rounds.play(shape, load)
             result |= self._started[peer][1]
             result["peak"] = rounds.rates
+            if len(setups) > 1:
+                result["setups"] = {name: self._started[setup][1] for name, setup in setups.items()}
+                result["fastest"] = keep_fastest(rounds.rates, setups)
             if not peer.is_ours:
-                subjects["own"].kill_at_full_load()
+                for name in setups:
+                    subjects[name].kill_at_full_load()
             result["verified"] = sum(subject.check_stored() for subject in subjects.values())
         return result
 

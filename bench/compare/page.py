@@ -11,8 +11,9 @@ from bench.compare import tables
 from bench.compare.environments import ROOT
 from bench.compare.peers import BY_NAME
 from bench.compare.tables import Result, Results
-from bench.report.section import section
+lazy from bench.report.section import section
 
+RESULTS = Path(__file__).with_name("results.json")
 README = "README.md"
 PAGE = "docs/benchmarks.md"
 REPORT_PAGE = "bench/report/README.md"

@@ -16,14 +16,13 @@ from bench.compare.environments import (
 UVLOOP = "uvloop==0.24.0"
 REQUIREMENTS = {
     "actorkit": actorkit_requirements(),
-    "fastapi": ["fastapi", "uvicorn[standard]", *actorkit_requirements()],
     "ray": ["ray==2.61.0", *actorkit_requirements()],
     "dbos": ["dbos==3.9.0", UVLOOP],
 }
 """By environment. ``requirements.lock`` pins what has no version here."""
 RAY_PYTHON = "3.14"
 """Ray has no build for 3.15 yet. Only Ray's side of the report runs on this version."""
-JVM_OPTIONS = ("-XX:+UseParallelGC", "-Xms2g")
+JVM_OPTIONS = ("-XX:+UseParallelGC", "-XX:+UseCompactObjectHeaders", "-Xms4g")
 
 
 def interpreter(environment: str) -> Path:
@@ -36,9 +35,9 @@ def _python(environment: str, module: str) -> Callable[[], list[str | Path]]:
     return lambda: [interpreter(environment), "-m", f"bench.compare.programs.{module}"]
 
 
-def _java() -> list[str | Path]:
-    options = f"-Doptions={' '.join(JVM_OPTIONS)}"
-    return ["java", *JVM_OPTIONS, options, "-cp", pathsep.join(pekko_class_path()), "Harness"]
+def _pekko(setup: str) -> Callable[[], list[str | Path]]:
+    properties = f"-Dsetup={setup}", f"-Doptions={' '.join(JVM_OPTIONS)}"
+    return lambda: ["java", *JVM_OPTIONS, *properties, "-cp", pathsep.join(pekko_class_path()), "Harness"]
 
 
 @dataclass(frozen=True)
@@ -64,7 +63,7 @@ class Peer:
 
 PEERS = (
     Peer("actorkit", "actorkit", "commands", _python("actorkit", "actorkit_commands")),
-    Peer("pekko", "Pekko", "commands", _java),
+    Peer("pekko", "Pekko", "commands", _pekko("persist")),
     Peer("one-statement", "one SQL statement", "commands", _python("actorkit", "one_statement")),
     Peer("actorkit-workflows", "actorkit workflows", "workflows", _python("actorkit", "actorkit_workflows")),
     Peer("dbos", "DBOS", "workflows", _python("dbos", "dbos_workflows")),
@@ -77,6 +76,14 @@ COMPILED = Peer(
     lambda: [*compiled_python(), "-m", "bench.compare.programs.actorkit_commands"],
     is_compiled=True,
 )
+PEKKO_ASYNC = Peer("pekko", "Pekko with persistAsync", "commands", _pekko("persistAsync"))
+
+
+def setups_of(peer: Peer) -> dict[str, Peer]:
+    """The peer's programs, by the name of their rounds. Each load counts the fastest as the peer's ``own``."""
+    if peer.name == PEKKO_ASYNC.name:
+        return {"persist": peer, "persistAsync": PEKKO_ASYNC}
+    return {"own": peer}
 
 
 def baseline_of(peer: Peer) -> Peer:

@@ -1,6 +1,6 @@
 """Turns the results into Markdown tables. Every figure comes from the results, and no cell assumes an outcome."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from statistics import median
 from typing import Any
 
@@ -26,6 +26,8 @@ COMMAND_LOADS = {
     "callers_64": "64 callers",
     "callers_1": "one caller",
 }
+LATENCIES = {"median_ms": "median", "p99_ms": "99th percentile"}
+NOT_MEASURED = "not measured"
 ROUTINGS = {"any": "requests to any node", "owner": "requests to the owner", "separate": "separate nodes"}
 TRANSFER_LOADS = {"uniform": "uniform accounts", "fee": "with a fee to one account"}
 
@@ -57,8 +59,14 @@ def _rounds(side: Result, name: str = "per_second") -> list[float]:
     return [each[name] for each in side["rounds"]]
 
 
-def _rate(side: Result) -> str:
-    return number(median(_rounds(side)))
+def _figure(side: Result, name: str = "per_second") -> str:
+    return number(median(_rounds(side, name)))
+
+
+def _ratio_of(sides: Result, dividend: str, divisor: str, name: str = "per_second") -> str:
+    if dividend not in sides or divisor not in sides:
+        return NOT_MEASURED
+    return ratio(_rounds(sides[dividend], name), _rounds(sides[divisor], name))
 
 
 def _cpu(side: Result) -> str:
@@ -69,7 +77,7 @@ def _cpu(side: Result) -> str:
 
 def _service_loads(result: Result) -> dict[str, Result]:
     """The sides under each load."""
-    return {load: case["sides"] for load, case in result["distances"]["loopback"]["loads"].items()}
+    return {load: case["sides"] for load, case in result["loads"].items()}
 
 
 def _basket_sides(result: Result, database: str, load: str) -> Result:
@@ -82,10 +90,10 @@ def service(result: Result) -> str:
     loads = {load: sides for load, sides in _service_loads(result).items() if load not in ARRIVALS_PER_S}
     rows = []
     for side in loads["many"]:
-        rates = [_rate(sides[side]) for sides in loads.values()]
+        rates = [_figure(sides[side]) for sides in loads.values()]
         rows.append([SIDES[side].title, *rates, _cpu(loads["many"][side])])
     for peer, title in (("sql", "one statement each"), ("grouped", "group commit")):
-        ratios = [ratio(_rounds(sides["one"]), _rounds(sides[peer])) for sides in loads.values()]
+        ratios = [_ratio_of(sides, "one", peer) for sides in loads.values()]
         rows.append([f"one node ÷ {title}", *ratios, ""])
     titles = LOADS | STANDBY_LOADS
     return _table(["requests/s", *(titles[load] for load in loads), "CPU µs, service + database"], rows)
@@ -94,11 +102,10 @@ def service(result: Result) -> str:
 def standby(result: Result) -> str:
     """The latency under random arrivals, and the rates under the other loads."""
     sides = _service_loads(result)["arrivals"]
-    figures = "median_ms", "p99_ms"
-    rows = [[SIDES[side].title, *(number(median(_rounds(sides[side], name))) for name in figures)] for side in sides]
-    ratios = [ratio(_rounds(sides["sql"], name), _rounds(sides["one"], name)) for name in figures]
+    rows = [[SIDES[side].title, *(_figure(sides[side], name) for name in LATENCIES)] for side in sides]
+    ratios = [_ratio_of(sides, "sql", "one", name) for name in LATENCIES]
     rows.append(["one statement each ÷ one node", *ratios])
-    head = [f"latency at {STANDBY_LOADS['arrivals']}, ms", "median", "99th percentile"]
+    head = [f"latency at {STANDBY_LOADS['arrivals']}, ms", *LATENCIES.values()]
     return f"{_table(head, rows)}\n\n{service(result)}"
 
 
@@ -108,7 +115,7 @@ def baskets(result: Result) -> str:
         for load in loads:
             sides = _basket_sides(result, database, load)
             gain = ratio(_rounds(sides["one"]), _rounds(sides["sql"]))
-            rows.append([BASKETS[load] + DATABASES[database], _rate(sides["sql"]), _rate(sides["one"]), gain])
+            rows.append([BASKETS[load] + DATABASES[database], _figure(sides["sql"]), _figure(sides["one"]), gain])
     return _table(["baskets/s", "one SQL function", "actorkit, one node", "actorkit ÷ SQL"], rows)
 
 
@@ -137,6 +144,8 @@ def commands(ours: Result, pekko: Result, sql: Result) -> str:
         title = BY_NAME[name].title
         loads = [result["peak"][load] for load in COMMAND_LOADS]
         rows.append([title, *rates(result, "own")])
+        if "fastest" in result:
+            rows.append([f"{title}'s faster setup", *(f"`{result['fastest'][load]}`" for load in COMMAND_LOADS)])
         rows.append([f"actorkit ÷ {title}", *(ratio(sides["baseline"], sides["own"]) for sides in loads)])
     return _table(["commands/s", *COMMAND_LOADS.values()], rows)
 
@@ -150,7 +159,7 @@ def workflows(dbos: Result) -> str:
 
 def transfers(result: Result) -> str:
     loads = [result["loads"][load] for load in TRANSFER_LOADS]
-    rows = [[way.title, *(_rate(ways[way.name]) for ways in loads)] for way in WAYS]
+    rows = [[way.title, *(_figure(ways[way.name]) for ways in loads)] for way in WAYS]
     ratios = [ratio(_rounds(ways["transactions"]), _rounds(ways["row-locks"])) for ways in loads]
     rows.append(["transactions ÷ SQL", *ratios])
     return _table(["transfers/s", *TRANSFER_LOADS.values()], rows)
@@ -169,21 +178,24 @@ def recovery(*results: Result) -> str:
 
 
 def readme(without_standby: Result, with_standby: Result, orders: Result) -> str:
-    def cases() -> Iterator[tuple[str, Result]]:
-        loads = _service_loads(without_standby)
-        yield f"reservations in {without_standby['plan']['pools']:,} pools", loads["many"]
-        yield "reservations in one pool", loads["hot"]
-        yield "nine reads for each reservation", loads["reads"]
-        loads = _service_loads(with_standby)
-        yield "reservations in one pool, with a standby", loads["hot"]
-        yield "only four callers, with a standby", loads["four"]
-        yield "orders of 1 to 7 nights, in slots", _basket_sides(orders, "local", "month")
-        yield "orders of a ticket and a seat, in slots", _basket_sides(orders, "local", "halls")
-        yield "the same, with a standby", _basket_sides(orders, "standby-2ms", "halls")
-
+    """Every side has its default settings. Latency comes first, because few services run at their peak rate."""
     columns = "sql", "grouped", "one"
-    rows = []
-    for title, sides in cases():
-        rates = {name: _rate(side) for name, side in sides.items()}
-        rows.append([title, *(rates.get(name, "not measured") for name in columns)])
-    return _table(["requests/s", *(SIDES[name].title for name in columns)], rows)
+
+    def row(title: str, sides: Result, name: str = "per_second") -> list[str]:
+        figures = {side: _figure(result, name) for side, result in sides.items()}
+        return [title, *(figures.get(side, NOT_MEASURED) for side in columns)]
+
+    alone = _service_loads(without_standby)
+    replicated = _service_loads(with_standby)
+    moderate = f"{ARRIVALS_PER_S['arrivals']} reservations/s"
+    rows = [
+        row(f"median latency at {moderate}, with a standby, ms", replicated["arrivals"], "median_ms"),
+        row("its 99th percentile, ms", replicated["arrivals"], "p99_ms"),
+        row("reservations/s in one pool, with a standby", replicated["hot"]),
+        row("reservations/s in one pool", alone["hot"]),
+        row(f"reservations/s in {without_standby['plan']['pools']:,} pools", alone["many"]),
+        row("requests/s, with nine reads for each reservation", alone["reads"]),
+        row("orders/s of a ticket and a seat, in slots", _basket_sides(orders, "local", "halls")),
+        row("the same, with a standby", _basket_sides(orders, "standby-2ms", "halls")),
+    ]
+    return _table(["", *(SIDES[side].title for side in columns)], rows)

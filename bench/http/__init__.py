@@ -1,1 +1,1 @@
-"""The capacity service over HTTP."""
+"""The capacity service and the generated API over HTTP."""

@@ -23,7 +23,6 @@ from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S
 from bench.compare.processes import PeerFailed, Postgres, scratch
 from bench.compare.service.client import Played
 from bench.compare.service.deployments import BasketService, Deployment, Nodes
-from bench.compare.service.distance import Way
 from bench.compare.service.loads import Request, creation
 from bench.compare.service.measuring import Measurement, Plan
 from bench.compare.service.sides import PROCESSES
@@ -86,9 +85,7 @@ class Baskets(Measurement):
     def measure(self, database: str, shapes: dict[str, Shape]) -> dict[str, Any]:
         """Measures each load in each shape, prints its rows, and checks the sums."""
         loads: dict[str, Any] = {load: {} for load in self._plan.loads}
-        if self._standby:
-            self._require_standby()
-        with self._running(Way()):
+        with self._running():
             pids = {side: each.pids for side, each in self._sides.items()}
             print(f"{database}: processes: {pids}", file=sys.stderr, flush=True)
             self._on_each(self._create_pools)
@@ -105,13 +102,6 @@ class Baskets(Measurement):
                         print(f"| {' | '.join(cells)} |", flush=True)
             verified = sum(map(self._check_sums, self._sides))
             return {"loads": loads, "verified": verified, "versions": self._sql.versions()}
-
-    def _require_standby(self) -> None:
-        with self._running(Way(), alone=True):  # creates the journals
-            self._on_each(lambda each: each.stop())
-        for each in self._deployments:
-            if isinstance(each, Nodes):
-                each.require_standby()
 
     def _create_pools(self, deployment: Deployment) -> None:
         for load in self._plan.loads:
@@ -152,7 +142,7 @@ class Baskets(Measurement):
         for _ in range(self._plan.rounds):
             for side in order:
                 time.sleep(max(0.0, ended_s[side] + shape.idle_s - time.monotonic()))
-                rounds[side].append(self._round(side, load, Way(), shape.round_s))
+                rounds[side].append(self._round(side, load, shape.round_s))
                 ended_s[side] = time.monotonic()
             order.reverse()
         return rounds

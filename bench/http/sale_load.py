@@ -5,7 +5,6 @@ import gzip
 import re
 import time
 from array import array
-from collections import deque
 from collections.abc import Coroutine, Iterator
 from datetime import timedelta
 from itertools import count
@@ -29,7 +28,6 @@ IN_FLIGHT_MAX = 8_000
 FAILURES_KEPT = 200
 CLIENTS = 64
 """The requests in flight when the load is closed-loop."""
-STAYS_HELD = 200
 NOT_EXECUTED = (REFUSED, 409, 429, 503)
 KINDS = ("hot", "booking", "read", "probe")
 DROPPED = 3
@@ -285,25 +283,3 @@ class Load:
         times_s = [each for each in await asyncio.gather(*map(shown_s, self._balancer.ready())) if each is not None]
         if times_s:
             self.probes.add(sent_s, acknowledged_s, max(times_s), shard_of(f"pool/{pool}", SHARDS))
-
-
-class SteadyLoad(Load):
-    """A mix of requests that is the same at every time and rate, so that a peak holds for the whole run."""
-
-    def _replayed(self) -> Iterator[Write]:
-        """Stays with the lengths of random bookings. Each is released again, so the pools do not fill up."""
-        lengths = [stay.nights for stay in self._stays.values()]
-        recent: deque[Write] = deque()
-        for number in count():
-            first = self._random.randrange(self._pools)
-            pools = [self._ids[(first + night) % self._pools] for night in range(self._random.choice(lengths))]
-            recent.append(Write(pools, f"b{number}"))
-            yield recent[-1]
-            if len(recent) > STAYS_HELD:
-                oldest = recent.popleft()
-                if oldest.reservation in self._held:
-                    self._held.remove(oldest.reservation)
-                    yield oldest._replace(is_release=True)
-
-    async def _probe(self) -> None:
-        """Send none, because the probes' share of the load depends on the rate."""

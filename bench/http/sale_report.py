@@ -24,7 +24,7 @@ DEADLINE_S = 5.0
 NORMAL_S = 1.0
 """After an overload, the service is back to normal when no request fails or takes longer than this."""
 WITHOUT_FAILURES = ("peak", "load")
-"""Two nodes need not carry 70 % of the peak of three. So the gate for deploys is ``bench.http.deploy``."""
+"""The deploy is left out, because two nodes need not carry 70 % of the peak of three."""
 FRESH_S = 1.0
 POINTS = 120
 """Of each line in each panel."""

@@ -1,1 +1,1 @@
-"""Commands on PostgreSQL: speed, cost, standbys and partitions."""
+"""The cost of partitions and of idempotency keys on PostgreSQL."""

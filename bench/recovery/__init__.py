@@ -1,1 +1,1 @@
-"""Start-up, activation, recovery and fail-over."""
+"""The activation of many entities, and a database's fail-over."""

@@ -1,1 +1,1 @@
-"""The archive and retention."""
+"""The cost of entities with ``keep``."""

@@ -23,7 +23,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, applies, comman
 from actorkit.clock import SystemClock
 from actorkit.sharding.retention.old_events import EventSweeper, StateWriter
 from bench.measure import scratch
-from bench.postgres.costs import server_cpu_s
+from bench.postgres.workloads import server_cpu_s
 from tests.support.postgres import PostgresServer, running_server
 
 HOURS = 26

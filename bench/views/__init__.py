@@ -1,1 +1,1 @@
-"""Replicated views and event followers."""
+"""The memory, the delay and the ceiling of replicated views."""

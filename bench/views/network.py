@@ -5,7 +5,6 @@ asked: who owns which shard, and that its log is long.
 """
 
 import asyncio
-import resource
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
 
@@ -20,14 +19,13 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovering.first_replays import FirstReplays
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.read_model import ReadModel
-from actorkit.readmodel.replication.documents import NOTHING
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
 from actorkit.wire.codec import Codec
 from bench.views.shown import CAPACITY, Availability, Shown
 
-__all__ = ["Messenger", "Network", "Node", "document_bytes", "nodes_of", "rss_bytes"]
+__all__ = ["Messenger", "Network", "Node", "nodes_of"]
 
 HEAD = 1 << 40
 """Of every log: longer than anything that is published here."""
@@ -194,17 +192,3 @@ async def nodes_of(
     for node in nodes:
         await node.begin()
     return nodes
-
-
-def document_bytes(node: Node) -> int:
-    """All documents of a node, as they would be sent to somebody who has nothing."""
-    assert node.replicator is not None
-    catalog = node.replicator.catalog
-    updates = (catalog.missing(shard, NOTHING) for shard in range(catalog.shards))
-    return sum(len(msgspec.msgpack.encode(update)) for update in updates if update is not None)
-
-
-def rss_bytes() -> int:
-    """Memory of this process that is in use now."""
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * resource.getpagesize()

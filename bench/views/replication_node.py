@@ -6,13 +6,10 @@ import sys
 import time
 from typing import Any
 
-import msgspec
-
 import actorkit
 from actorkit import ActorSystem, CallError
 from actorkit._base.ids import shard_of
 from bench.processes import Lags, do_as_told, log_errors_only, percentiles
-from bench.views.network import rss_bytes
 from bench.views.shown import Shown, pools_of
 
 TICK_S = 0.002
@@ -62,34 +59,6 @@ class Node:
             while len(view) < pools:
                 await asyncio.sleep(LOOK_S)
         return time.monotonic()
-
-    async def writes_all(self, shards: int) -> float:
-        """Returns when it writes the documents of so many shards: when that was."""
-        replicator = self._system.read_model.replicator
-        assert replicator is not None
-        catalog = replicator.catalog
-        async with asyncio.timeout(SHOWN_MAX_S):
-            while sum(catalog.written_here(shard) is not None for shard in range(catalog.shards)) < shards:
-                await asyncio.sleep(LOOK_S)
-        return time.monotonic()
-
-    async def lags(self, seconds: float) -> dict[str, dict[str, float]]:
-        """How late its loop was, for so long, and how long it was busy between two looks."""
-        self._lags = Lags()
-        try:
-            async with asyncio.timeout(seconds):
-                await self._lags.watch()
-        except TimeoutError:
-            pass
-        return {"late_s": percentiles(self._lags.late_s), "busy_s": percentiles(self._lags.busy_s)}
-
-    async def memory(self) -> int:
-        """Of its process."""
-        return rss_bytes()
-
-    async def counted(self) -> dict[str, int]:
-        """What its read model has done."""
-        return msgspec.structs.asdict(self._system.read_model.counters)
 
     async def change(self, rate: float, seconds: float, note: bool) -> dict[str, Any]:
         """So many commands a second; with ``note`` every commit and everything that is seen of others is kept."""

@@ -1,1 +1,1 @@
-"""Workflow steps, waiting runs, limits and schedules."""
+"""The cost of schedules."""

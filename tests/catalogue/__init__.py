@@ -18,6 +18,6 @@ To add a program, put one module or package into ``programs/``. The program ``pr
   ``before``, ``after``
       The results of ``listing.CALLS`` without and with the edit.
 
-``listing.py`` reads the programs, ``runner.py`` runs them in one node, and ``python -m bench catalogue`` times them.
+``listing.py`` reads the programs, and ``runner.py`` runs them in one node.
 ``respelling.py`` writes each program a second time in today's Python, which must give the same results.
 """

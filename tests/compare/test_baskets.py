@@ -18,7 +18,7 @@ from bench.compare.service.deployments import BasketService
 from examples.capacity_service.answers import ReserveAllAnswer
 from tests.compare.calls import post
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.heavy]
 
 
 def reserved(port: int, pool_id: str) -> int:
@@ -52,7 +52,6 @@ def test_the_function_grants_all_or_nothing_in_any_order_and_once_for_a_key(data
         assert reserve(key, quantity=2)[0] == 422
 
 
-@pytest.mark.heavy
 @pytest.mark.timeout(600)
 def test_it_prints_a_ratio_for_each_load_and_checks_the_sums() -> None:
     command = [sys.executable, "-m", "bench.http.baskets", "--nodes=1", "--database=standby-2ms", "--shape=steady"]

@@ -8,7 +8,7 @@ import pytest
 from bench.compare.driver import Driver
 from bench.compare.schedule import DONE, FAILED, ClosedLoop, OpenLoop, missing, percentile
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 
 class Server:

@@ -7,7 +7,7 @@ import pytest
 
 from bench.compare.programs.harness import GC_THRESHOLDS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.heavy]
 
 
 def test_the_peers_get_the_garbage_collector_thresholds_of_actorkit():

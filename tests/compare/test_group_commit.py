@@ -1,16 +1,15 @@
 """The SQL peer with group commit: when its reservations share a commit, and when they cannot."""
 
 import asyncio
-import json
 import random
 
 import asyncpg
 import pytest
 
-from bench.compare.programs.group_commit_service import WAITING_MAX, KeyedReservation, Reservations, start
+from bench.compare.programs.group_commit_service import WAITING_MAX, start
 from bench.compare.programs.sql_service import NewPool, Reservation
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.heavy]
 
 
 async def create(service, **capacities):
@@ -72,17 +71,6 @@ async def test_a_rejected_key_is_forgotten_so_a_late_copy_succeeds(database):
         (late,) = await together(service, ("p", 1, "key"))
     assert first.status == 409
     assert late.status == 200
-
-
-async def test_each_item_of_a_batch_has_its_own_status_and_can_be_repeated_alone(database):
-    wanted = [("p", 1, "a"), ("p", 1, "a"), ("p", 2, "a"), ("p", 9, "b"), ("absent", 1, "c")]
-    async with start(database) as service:
-        await create(service, p=5)
-        response = await service.reserve_each(None, Reservations([KeyedReservation(*each) for each in wanted]))
-        (alone,) = await together(service, wanted[0])
-    results = json.loads(response.body)["results"]
-    assert [each["status"] for each in results] == [200, 200, 422, 409, 404]
-    assert results[0]["body"] == results[1]["body"] == alone.body
 
 
 async def test_a_full_queue_rejects_further_reservations(database):

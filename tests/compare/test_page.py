@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from bench.compare import tables
-from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
-from bench.compare.page import END, PAGE, README, with_figures, write_pages
+from bench.compare.measuring import keep_fastest
+from bench.compare.page import END, PAGE, README, RESULTS, with_figures, write_pages
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_a_ratio_divides_the_rates_of_each_round_and_marks_a_loss() -> None:
 
 def test_one_node_is_divided_by_each_sql_service() -> None:
     sides = {"sql": side(200), "grouped": side(800), "one": side(400)}
-    text = tables.service({"distances": {"loopback": {"loads": {"many": {"sides": sides}}}}})
+    text = tables.service({"loads": {"many": {"sides": sides}}})
     assert "| actorkit, one node | 400 | 300 + 150 |" in text
     assert "| one node ÷ one statement each | 2.00 (" in text
     assert "| one node ÷ group commit | **0.50** (" in text
@@ -114,6 +114,25 @@ def test_a_peer_is_compared_with_the_rounds_of_actorkit_that_alternated_with_its
     assert "| workflows/s | 100 | 300 | 3.00 (" in tables.workflows(slower)
 
 
+def test_each_load_shows_the_faster_setup_of_pekko() -> None:
+    loads = {load: {"persist": [300], "persistAsync": [200], "baseline": [100]} for load in tables.COMMAND_LOADS}
+    loads["one_keyed"]["persist"] = [10]
+    pekko = {"fastest": keep_fastest(loads, ["persist", "persistAsync"]), "peak": loads}
+    other = {"peak": {load: {"own": [1], "baseline": [1]} for load in loads}}
+    text = tables.commands(other, pekko, other)
+    assert "| Pekko | 300 | 200 | 300 | 300 |" in text
+    assert "| `persist` | `persistAsync` | `persist` | `persist` |" in text
+
+
+def test_the_readme_begins_with_the_latency_of_a_node_with_default_settings(results: Any) -> None:
+    medians_ms = {"sql": 1, "grouped": 2, "one": 3, "required": 4}
+    sides = {name: {"rounds": [{"median_ms": ms, "p99_ms": 10 * ms}]} for name, ms in medians_ms.items()}
+    results["standby"]["loads"]["arrivals"]["sides"] = sides
+    rows = tables.readme(results["service"], results["standby"], results["baskets"]).splitlines()
+    assert rows[2].endswith("with a standby, ms | 1.00 | 2.00 | 3.00 |")
+    assert rows[3].endswith("ms | 10.0 | 20.0 | 30.0 |")
+
+
 def test_transactions_are_divided_by_sql() -> None:
     ways = {"transactions": side(300), "sagas": side(100), "row-locks": side(600)}
     text = tables.transfers({"loads": dict.fromkeys(tables.TRANSFER_LOADS, ways)})
@@ -122,5 +141,5 @@ def test_transactions_are_divided_by_sql() -> None:
 
 
 def test_a_program_that_did_not_resume_once_has_no_time(results: Any) -> None:
-    results["pekko"]["outages"][0]["resumed_s"] = None
+    results["pekko"] = results["one-statement"] | {"outages": [{"resumed_s": 1.0}, {"resumed_s": None}]}
     assert block("recovery", results).count("did not resume") == 1

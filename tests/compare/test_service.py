@@ -1,4 +1,4 @@
-"""The service's comparison: its peer is correct, its client follows the hints, and its checks find wrong results."""
+"""The service's comparison: its peer is correct and its checks find wrong results."""
 
 import itertools
 import json
@@ -14,14 +14,15 @@ import msgspec
 import pytest
 
 from bench.compare.processes import PeerFailed, RunningProgram, reserved_port
-from bench.compare.service.client import Answer, Client, Owners, granted_in
+from bench.compare.service.client import Client
 from bench.compare.service.deployments import Nodes
 from bench.compare.service.distance import way_to
 from bench.compare.service.loads import POOLS_PER_REGION, Ledger, requests_of, reservation
+from bench.compare.service.owners import Owners
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
 from tests.compare.calls import post
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 
 @pytest.fixture(params=["sql_service", "group_commit_service"])
@@ -71,7 +72,6 @@ def test_the_peer_answers_availability_as_the_service_does(peer):
 
 
 @pytest.mark.slow
-@pytest.mark.heavy
 def test_a_killed_node_has_stored_what_it_acknowledged_and_an_unknown_reservation_fails_the_check(database, tmp_path):
     postgres = SimpleNamespace(new_database=lambda: database, run=lambda *query: ["one owner|256|256"])
     nodes = Nodes(1, POOLS_PER_REGION, Path(sys.executable), postgres, tmp_path)
@@ -80,13 +80,11 @@ def test_a_killed_node_has_stored_what_it_acknowledged_and_an_unknown_reservatio
         nodes.create_pools()
         nodes.check_deduplication()
         played = nodes.play(itertools.islice(requests_of("reads", POOLS_PER_REGION), 50), callers=4)
-        batches = nodes.play(itertools.islice(requests_of("many", POOLS_PER_REGION, batch=16), 2), callers=2)
     assert played.requests == 50
-    assert batches.requests == 32
     with nodes.running(database, 1):
         nodes.wait_until_ready()
         nodes.check_deduplication()
-        assert nodes.check_stored() == 1 + 5 + 32
+        assert nodes.check_stored() == 1 + 5
         Client(nodes.ports, 1, Owners()).play([reservation(3)])
         with pytest.raises(PeerFailed, match="such as p3"):
             nodes.check_stored()
@@ -128,28 +126,6 @@ def test_each_load_has_its_share_of_writes_and_a_new_key_for_each(load, writes, 
     assert (len({each.pool for each in reservations}) > 1) is is_spread
 
 
-@pytest.mark.parametrize(("load", "is_spread"), [("many", True), ("hot", False)])
-def test_each_reservation_of_a_batch_has_a_new_key(load, is_spread):
-    request = next(requests_of(load, 3000, batch=16))
-    items = json.loads(request.data.partition(b"\r\n\r\n")[2])["reservations"]
-    assert request.items == 16
-    assert len({item["idempotency_key"] for item in items}) == 16
-    assert (len({item["pool_id"] for item in items}) > 1) is is_spread
-
-
-def test_a_batch_counts_only_when_every_item_is_granted():
-    def answer(*statuses):
-        results = [{"status": status, "body": number} for number, status in enumerate(statuses)]
-        return Answer(200, b"", json.dumps({"results": results}).encode())
-
-    assert granted_in(answer(200, 200), 2) == [b"0", b"1"]
-    assert granted_in(answer(200, 503), 2) is None
-    assert granted_in(Answer(429, b"", b""), 2) is None
-    for wrong in (answer(200, 409), answer(200), Answer(404, b"", b"")):
-        with pytest.raises(PeerFailed):
-            granted_in(wrong, 2)
-
-
 def test_a_reserved_port_is_not_given_out_again_and_a_server_can_bind_it():
     ports = {reserved_port() for _ in range(300)}
     assert len(ports) == 300
@@ -160,14 +136,3 @@ def test_reads_do_not_repeat_a_question_that_the_service_could_have_cached():
     reads = [each.data for each in itertools.islice(requests_of("reads", 3000), 1000) if not each.is_reservation]
     assert len(reads) == 900
     assert len(set(reads)) > 890
-
-
-def test_a_hint_is_followed_once_the_owner_has_answered_under_its_token():
-    owners = Owners()
-    assert not owners.learn(7, 8001, b"HTTP/1.1 200 OK\r\nPool-Owner: b\r\nServed-By: a")
-    assert owners.port_of(7, 8003) == 8003
-    assert owners.learn(9, 8002, b"HTTP/1.1 200 OK\r\nServed-By: b\r\nPool-Owner: b\r\nDate: today")
-    assert owners.port_of(7, 8003) == 8002
-    assert not owners.learn(5, 8001, b"HTTP/1.1 200 OK")
-    assert owners.port_of(5, 8003) == 8003
-    assert owners.port_of(None, 8003) == 8003

@@ -20,7 +20,7 @@ from bench.compare.service.measuring import Plan as ServicePlan
 from bench.compare.subject import Rounds, Subject, running
 from bench.http import baskets
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 
 def test_the_warm_up_exceeds_the_default_limits():
@@ -59,7 +59,7 @@ def test_a_second_reply_or_a_second_event_fails_the_deduplication_check(replies,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("module", ["actorkit_commands", "row_locks", "one_statement"])
+@pytest.mark.parametrize("module", ["actorkit_commands", "one_statement"])
 def test_a_program_stores_every_new_key_and_no_repeated_one(module, database, tmp_path):
     peer = replace(BY_NAME["actorkit"], command=lambda: [sys.executable, "-m", f"bench.compare.programs.{module}"])
     with running(peer, Plan(in_flight=4), database, tmp_path) as subject:

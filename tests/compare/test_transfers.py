@@ -8,11 +8,10 @@ from bench.compare.processes import RunningProgram
 from bench.compare.programs.bank import ALL, FEES, OPENING_CENTS
 from bench.compare.transfers import WAYS
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 
 @pytest.mark.slow
-@pytest.mark.heavy
 @pytest.mark.parametrize("module", [way.module for way in WAYS])
 def test_each_program_moves_exactly_the_acknowledged_money(module, postgres, tmp_path):
     postgres.make_database(name := postgres.new_schema())

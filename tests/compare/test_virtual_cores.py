@@ -14,7 +14,7 @@ from bench.compare.processes import PeerFailed
 from bench.compare.scale.clock import VirtualClock, require_pacer
 from tests.support.programs import required
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.heavy]
 
 WORK_S = 0.4
 PROGRAM = f"""

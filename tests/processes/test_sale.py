@@ -10,7 +10,7 @@ import pytest
 from bench.http.sale_pools import CAPACITY, Ledger, Write
 from bench.http.sale_report import OVERLOADS, problems_of
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 PHASES = ["set-up", "load", "deploy", *OVERLOADS, "crash", "fail-over", "check", "cold start", "distant cold start"]
 

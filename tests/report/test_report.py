@@ -17,7 +17,7 @@ from bench.report.driver import WrongResultError, time_run
 from bench.report.experiments import Sizes, measure
 from bench.report.section import section
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.heavy
 
 PROJECT = Path(__file__).parents[2]
 TINY = Sizes(
@@ -33,7 +33,6 @@ TINY = Sizes(
 
 
 @pytest.mark.slow
-@pytest.mark.heavy
 async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path, monkeypatch):
     monkeypatch.setattr(shared, "RESULTS", tmp_path)
     (tmp_path / "ray.py").write_text("raise ImportError('hidden by the test')")

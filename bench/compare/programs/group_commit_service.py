@@ -9,16 +9,14 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from operator import itemgetter
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 import asyncpg
-from aiohttp import web
-from msgspec import Meta, Struct
 
 from bench.compare.programs import sql_service
 from bench.compare.programs.harness import serve
-from bench.compare.programs.row_locks import no_reset
-from bench.compare.programs.sql_service import KEY_MAX_CHARS, Outcome, Reservation, answer, granted, with_body
+from bench.compare.programs.one_statement import no_reset
+from bench.compare.programs.sql_service import Outcome, Reservation, granted
 
 WRITERS_MAX = 2
 WAITING_MAX = 1024
@@ -38,14 +36,6 @@ RETURNING pool, id, quantity, remaining, version
 """
 PLANNER = {"plan_cache_mode": "force_generic_plan", "enable_seqscan": "off", "enable_bitmapscan": "off"}
 """The statement is planned once, and finds each pool by its primary key."""
-
-
-class KeyedReservation(Reservation, forbid_unknown_fields=True):
-    idempotency_key: Annotated[str, Meta(pattern=r"^[ -~]+\Z", max_length=KEY_MAX_CHARS)] | None = None
-
-
-class Reservations(Struct, forbid_unknown_fields=True):
-    reservations: Annotated[list[KeyedReservation], Meta(min_length=1, max_length=256)]
 
 
 class Waiting(NamedTuple):
@@ -77,29 +67,15 @@ class Service(sql_service.Service):
         self._writing = 0
         self.writing_max = 1
 
-    def routes(self) -> list[web.RouteDef]:
-        return [*super().routes(), web.post("/rpc/reserve-each", with_body(Reservations, self.reserve_each))]
-
     async def reserve_one(self, body: Reservation, key: str | None) -> Outcome:
-        return await self._outcome(self._enqueue(body, key))
-
-    async def reserve_each(self, request: web.Request, body: Reservations) -> web.Response:
-        enqueued = [self._enqueue(item, item.idempotency_key) for item in body.reservations]
-        return answer({"results": [await self._outcome(each) for each in enqueued]})
-
-    def _enqueue(self, body: Reservation, key: str | None) -> Waiting:
-        waiting = Waiting(body, key, asyncio.get_running_loop().create_future())
         if len(self._waiting) >= WAITING_MAX:
-            waiting.outcome.set_result(Outcome(429, {"detail": "Too many reservations are waiting. Retry later."}))
-            return waiting
+            return Outcome(429, {"detail": "Too many reservations are waiting. Retry later."})
+        waiting = Waiting(body, key, asyncio.get_running_loop().create_future())
         self._waiting.append(waiting)
         if self._writing < self.writing_max:
             self._writing += 1
             self._tasks.create_task(self._write())
-        return waiting
-
-    async def _outcome(self, waiting: Waiting) -> Outcome:
-        return await waiting.outcome or await super().reserve_one(waiting.body, waiting.key)
+        return await waiting.outcome or await super().reserve_one(body, key)
 
     async def _write(self) -> None:
         """An unexpected error ends the program, and with it the measurement."""

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import asyncpg
 
 from bench.compare.programs.bank import ALL, FEES, OPENING_CENTS, Bank, serve_bank
-from bench.compare.programs.row_locks import no_reset
+from bench.compare.programs.one_statement import no_reset
 
 CONNECTIONS = 32
 TABLES = f"""

@@ -15,7 +15,7 @@ from aiohttp import web
 from msgspec import Meta, Raw, Struct
 
 from bench.compare.programs.harness import serve
-from bench.compare.programs.row_locks import no_reset
+from bench.compare.programs.one_statement import no_reset
 
 CONNECTIONS_MAX = 64
 KEY_MAX_CHARS = 128

@@ -1,4 +1,4 @@
-"""A cheap HTTP client for the service's loads. It can send each write to the node that owns the pool."""
+"""A cheap HTTP client for the service's loads."""
 
 import asyncio
 import random
@@ -9,17 +9,15 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-import msgspec
 import uvloop
 
 from bench.compare.processes import ANSWER_MAX_S, PeerFailed
 from bench.compare.service.loads import POOLS_PER_REGION, Request
+from bench.compare.service.owners import Owners
 
 RETRIED = (429, 503, 504)
 RETRY_AFTER_S = 0.05
 _LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")
-_OWNER = re.compile(rb"\r\nPool-Owner: ([^\r]+)")
-_SERVER = re.compile(rb"\r\nServed-By: ([^\r]+)")
 
 
 class Answer(NamedTuple):
@@ -28,57 +26,8 @@ class Answer(NamedTuple):
     body: bytes
 
 
-class _Item(msgspec.Struct, gc=False):
-    status: int
-    body: msgspec.Raw
-
-
-class _Batch(msgspec.Struct):
-    results: list[_Item]
-
-
-_decode_batch = msgspec.json.Decoder(_Batch).decode
-
-
-def granted_in(answer: Answer, items: int) -> list[bytes] | None:
-    """The bodies of a batch's reservations, or ``None`` if the batch must be sent again."""
-    if answer.status in RETRIED:
-        return None
-    if answer.status != 200:
-        raise _wrong(answer.status, answer.body)
-    results = _decode_batch(answer.body).results
-    if len(results) != items:
-        raise _wrong(answer.status, answer.body)
-    for item in results:
-        if item.status in RETRIED:
-            return None
-        if item.status != 200:
-            raise _wrong(item.status, bytes(item.body))
-    return [bytes(item.body) for item in results]
-
-
 def _wrong(status: int, body: bytes) -> PeerFailed:
     return PeerFailed(f"the service gave a wrong answer, with status {status}: {body[:300].decode()}")
-
-
-class Owners:
-    """What the answers' hints have told: the token of each pool's owner, and the port that answers under a token."""
-
-    def __init__(self) -> None:
-        self._tokens: dict[int, bytes] = {}
-        self._ports: dict[bytes, int] = {}
-
-    def learn(self, pool: int, port: int, head: bytes) -> bool:
-        """Takes the head of an answer about the pool. Returns whether its owner gave the answer."""
-        owner, server = _OWNER.search(head), _SERVER.search(head)
-        if owner is None or server is None:
-            return False
-        self._tokens[pool] = owner[1]
-        self._ports[server[1]] = port
-        return owner[1] == server[1]
-
-    def port_of(self, pool: int | None, default: int) -> int:
-        return self._ports.get(self._tokens.get(pool), default)
 
 
 class Connection(asyncio.Protocol):
@@ -114,7 +63,6 @@ class Played:
     """The outcome of a series of requests, all of which have got a valid answer."""
 
     requests: int = 0
-    """Each reservation of a batch counts as one."""
     seconds: float = 0.0
     cpu_s: float = 0.0
     retries: int = 0
@@ -122,8 +70,6 @@ class Played:
     """The time of each request until its valid answer, including retries."""
     rejected: int = 0
     """The baskets that a pool had no room for."""
-    at_owner: int = 0
-    """The reservations that the pool's owner answered itself, according to the hint."""
     reservations: list[bytes] = field(default_factory=list)
     """The bodies of the granted reservations and baskets."""
     pools: list[bytes] = field(default_factory=list)
@@ -140,26 +86,16 @@ class Played:
 class Client:
     """Each caller has a port of its own, in turn, and sends its next request as soon as it has an answer.
 
-    A caller that follows the hints has a connection to every port. After a retryable error it sends the same request
-    again, so no outcome stays unknown.
+    After a retryable error it sends the same request again, so no outcome stays unknown.
 
     With ``arrivals_per_s``, the callers pause for random times, so that requests arrive at about that rate.
     """
 
-    def __init__(
-        self,
-        ports: Sequence[int],
-        callers: int,
-        owners: Owners,
-        *,
-        follows_hints: bool = False,
-        arrivals_per_s: float = 0.0,
-    ) -> None:
+    def __init__(self, ports: Sequence[int], callers: int, owners: Owners, *, arrivals_per_s: float = 0.0) -> None:
+        self._owners = owners
         self._arrivals_per_s = arrivals_per_s
         self._ports = ports
         self._callers = callers
-        self._owners = owners
-        self._follows_hints = follows_hints
 
     def play(self, requests: Iterable[Request], seconds: float | None = None) -> Played:
         """Sends all the requests, or as many as it can begin within ``seconds``."""
@@ -169,7 +105,7 @@ class Client:
         played = Played()
         with ExitStack() as stack:
             homes = [self._ports[number % len(self._ports)] for number in range(self._callers)]
-            connections = [await self._connect(stack, self._ports if self._follows_hints else [home]) for home in homes]
+            connections = [await self._connect(stack, home) for home in homes]
             begin_s, begin_cpu_s = time.perf_counter(), time.process_time()
             until_s = begin_s + (ANSWER_MAX_S if seconds is None else seconds)
             callers = (self._call(*each, requests, until_s, played) for each in zip(homes, connections, strict=True))
@@ -183,22 +119,13 @@ class Client:
             raise PeerFailed(f"the service answered only {played.requests:,} requests within {ANSWER_MAX_S:.0f} s")
         return played
 
-    async def _connect(self, stack: ExitStack, ports: Sequence[int]) -> dict[int, Connection]:
-        connections = {}
-        for port in ports:
-            transport, connections[port] = await asyncio.get_running_loop().create_connection(
-                Connection, "127.0.0.1", port
-            )
-            stack.callback(transport.close)
-        return connections
+    async def _connect(self, stack: ExitStack, port: int) -> Connection:
+        transport, connection = await asyncio.get_running_loop().create_connection(Connection, "127.0.0.1", port)
+        stack.callback(transport.close)
+        return connection
 
     async def _call(
-        self,
-        home: int,
-        connections: dict[int, Connection],
-        requests: Iterator[Request],
-        until_s: float,
-        played: Played,
+        self, port: int, connection: Connection, requests: Iterator[Request], until_s: float, played: Played
     ) -> None:
         for request in requests:
             if self._arrivals_per_s:
@@ -206,11 +133,8 @@ class Client:
                 if time.perf_counter() + pause_s >= until_s:
                     return
                 await asyncio.sleep(pause_s)
-            port = home
-            if self._follows_hints:
-                port = self._owners.port_of(request.pool, home)
             sent_s = time.perf_counter()
-            while not self._record(request, port, await connections[port].ask(request.data), played):
+            while not self._record(request, port, await connection.ask(request.data), played):
                 played.retries += 1
                 await asyncio.sleep(RETRY_AFTER_S)
             answered_s = time.perf_counter()
@@ -220,13 +144,6 @@ class Client:
 
     def _record(self, request: Request, port: int, answer: Answer, played: Played) -> bool:
         """Counts a valid answer. Returns false if the request must be sent again."""
-        if request.items:
-            bodies = granted_in(answer, request.items)
-            if bodies is None:
-                return False
-            played.requests += len(bodies)
-            played.reservations += bodies
-            return True
         status, head, body = answer
         if status in RETRIED:
             return False
@@ -244,7 +161,7 @@ class Client:
         played.requests += 1
         if request.is_reservation:
             played.reservations.append(body)
-            played.at_owner += self._owners.learn(request.pool, port, head)
+            self._owners.learn(request.pool, port, head)
         elif request.pool is not None:
             played.pools.append(body)
         return True

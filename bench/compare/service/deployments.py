@@ -22,8 +22,9 @@ from bench.compare.processes import (
     program_environment,
     reserved_port,
 )
-from bench.compare.service.client import Client, Owners, Played
+from bench.compare.service.client import Client, Played
 from bench.compare.service.loads import Ledger, Request, creation, description, reservation
+from bench.compare.service.owners import Owners
 
 SETUP_CALLERS = 64
 SETTLED_S = 1.5
@@ -72,10 +73,9 @@ class Deployment(ABC):
         seconds: float | None = None,
         callers: int = SETUP_CALLERS,
         *,
-        follows_hints: bool = False,
         arrivals_per_s: float = 0.0,
     ) -> Played:
-        client = Client(self.ports, callers, self.owners, follows_hints=follows_hints, arrivals_per_s=arrivals_per_s)
+        client = Client(self.ports, callers, self.owners, arrivals_per_s=arrivals_per_s)
         played = client.play(requests, seconds)
         self.ledger.record(played.reservations)
         return played

@@ -1,4 +1,4 @@
-"""The way from a service to its database: loopback, or a proxy that delays it as a second zone would."""
+"""The way from a standby to its primary: loopback, or a proxy that delays it as a second zone would."""
 
 import asyncio
 import sys
@@ -13,7 +13,6 @@ import asyncpg
 
 from bench.compare.processes import RunningProgram, family_cpu_s
 
-DELAYS_MS = {"loopback": 0.0, "2ms": 2.0}
 PINGS = 100
 
 
@@ -31,8 +30,8 @@ class Way:
     def cpu_s(self) -> float:
         return 0.0 if self._proxy is None else family_cpu_s(self._proxy.pid)
 
-    def round_trip_ms(self, database: str, query: str = "SELECT") -> float:
-        """The median time of a query, by default an empty one."""
+    def round_trip_ms(self, database: str, query: str) -> float:
+        """The median time of a query."""
         return round(median(asyncio.run(_ping(self.url(database), query))) * 1e3, 2)
 
 

@@ -30,8 +30,6 @@ class Request(NamedTuple):
     pool: int | None = None
     """The one pool that the request is about."""
     is_reservation: bool = False
-    items: int = 0
-    """The number of reservations, if the request is a batch."""
     is_basket: bool = False
     """Whether the request reserves in several pools or slots, all or nothing. A rejection is then a valid answer."""
 
@@ -54,11 +52,6 @@ def creation(pool: int, capacity: int | dict[str, int] = CAPACITY) -> Request:
 
 def reservation(pool: int, key: bytes | None = None) -> Request:
     return Request(post(b"reserve", b'{"pool_id":"p%d","quantity":1}' % pool, key or new_key()), pool, True)
-
-
-def reservations(pools: list[int]) -> Request:
-    items = [b'{"pool_id":"p%d","quantity":1,"idempotency_key":"%b"}' % (pool, new_key()) for pool in pools]
-    return Request(post(b"reserve-each", b'{"reservations":[%b]}' % b",".join(items)), items=len(items))
 
 
 def basket(pools: Iterable[int]) -> Request:
@@ -85,15 +78,13 @@ def callers_of(load: str, usual: int) -> int:
     return usual
 
 
-def requests_of(load: str, pools: int, batch: int = 1) -> Iterator[Request]:
+def requests_of(load: str, pools: int) -> Iterator[Request]:
     """An endless series. Every reservation has a new key."""
     if load == "hot":
         pools = 1
     for number in itertools.count():
         if load == "reads" and number % (READS_PER_WRITE + 1):
             yield availability(random.randrange(pools // POOLS_PER_REGION), random.randint(1, WANTED_MAX))
-        elif batch > 1:
-            yield reservations(random.choices(range(pools), k=batch))
         else:
             yield reservation(random.randrange(pools))
 

@@ -1,4 +1,4 @@
-"""Measures the capacity service and its peers in alternating rounds, for each load and distance to the database."""
+"""Measures the capacity service and its peers in alternating rounds, under each load."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +14,6 @@ from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S
 from bench.compare.processes import Postgres, cpu_s_by_pid
 from bench.compare.service.client import Played
 from bench.compare.service.deployments import CompiledNodes, Deployment, GroupCommitService, Nodes, SqlService
-from bench.compare.service.distance import DELAYS_MS, Way, way_to
 from bench.compare.service.loads import ARRIVALS_PER_S, LOADS, STANDBY_LOADS, callers_of, requests_of, reservation
 from bench.compare.service.sides import PROCESSES, SIDES
 from bench.compare.service.standby import Standby
@@ -29,7 +28,6 @@ class Plan:
 
     pools: int = 3_000
     callers: int = 64
-    """Batches have fewer callers, so that as many reservations are in flight."""
     warm_up_each: int = 10
     """The reservations of each pool between a start and the first round: enough for it to load its key filter."""
     trial_s: float = 0.25
@@ -37,24 +35,13 @@ class Plan:
     lead_in_s: float = 0.5
     rounds: int = 3
     round_s: float = ROUND_S
-    distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
-    sides: tuple[str, ...] = tuple(SIDES)
+    sides: tuple[str, ...] = ("sql", "grouped", "one", "compiled", "three")
     standby_ms: float = 0.0
     """The round trip to a synchronous standby. With 0 there is no standby."""
 
-    def published(self) -> Plan:
-        """Only the rows of ``docs/benchmarks.md``. ``python -m bench.compare.service`` also measures the others."""
-        return replace(self, distances=("loopback",), sides=("sql", "grouped", "one", "compiled", "three"))
-
     def with_standby(self) -> Plan:
-        return replace(
-            self,
-            standby_ms=2.0,
-            distances=("loopback",),
-            loads=tuple(STANDBY_LOADS),
-            sides=("sql", "grouped", "one"),
-        )
+        return replace(self, standby_ms=2.0, loads=tuple(STANDBY_LOADS), sides=("sql", "grouped", "one", "required"))
 
 
 QUICK = Plan(pools=100, warm_up_each=1, trial_s=0.02, lead_in_s=0.05, rounds=1, round_s=0.3)
@@ -71,34 +58,37 @@ class Measurement:
         self._postgres = postgres
         self._directory = directory
         self._sides = self._new_sides(python)
-        self._deployments = list(dict.fromkeys(self._sides.values()))
+        self._deployments = list(self._sides.values())
 
     def _new_sides(self, python: Path) -> dict[str, Deployment]:
         plan = self._plan
         place = plan.pools, python, self._postgres, self._directory
-        peers = {"sql": SqlService(max(PROCESSES), *place), "grouped": GroupCommitService(max(PROCESSES), *place)}
-        deployments = {**peers, "one": Nodes(1, *place), "three": Nodes(3, *place)}
-        if any(SIDES[side].is_compiled for side in plan.sides):
-            deployments["compiled"] = CompiledNodes(1, *place)
-        return {side: deployments[SIDES[side].deployment] for side in plan.sides}
+        kinds = {
+            "sql": (SqlService, max(PROCESSES)),
+            "grouped": (GroupCommitService, max(PROCESSES)),
+            "one": (Nodes, 1),
+            "required": (Nodes, 1),
+            "compiled": (CompiledNodes, 1),
+            "three": (Nodes, 3),
+        }
+        return {side: kind(processes, *place) for side, (kind, processes) in kinds.items() if side in plan.sides}
 
     def run(self) -> dict[str, Any]:
         versions = {}
-        with self._running(Way(), alone=True):
+        with self._running(alone=True):
             self._on_each(lambda each: each.create_pools())
             self._on_each(lambda each: each.check_deduplication())
             for peer in self._deployments:
                 if isinstance(peer, SqlService):
                     versions |= peer.versions()
             self._on_each(lambda each: each.stop())
-        for each in self._deployments:
-            if self._standby and isinstance(each, Nodes):
-                each.require_standby()
-        distances = {name: self._at_distance(name) for name in self._plan.distances}
-        with self._running(Way(), alone=True):
+        if "required" in self._sides:
+            self._sides["required"].require_standby()
+        loads = self._under_loads()
+        with self._running(alone=True):
             self._on_each(lambda each: each.check_deduplication())
             verified = sum(self._on_each(lambda each: each.check_stored()))
-        return {"versions": versions, "plan": asdict(self._plan), "distances": distances, "verified": verified}
+        return {"versions": versions, "plan": asdict(self._plan), "loads": loads, "verified": verified}
 
     def _on_each(self, action: Callable[[Deployment], Any]) -> list[Any]:
         """For work that is not measured, so the deployments can do it at the same time."""
@@ -106,34 +96,27 @@ class Measurement:
             return list(threads.map(action, self._deployments))
 
     @contextmanager
-    def _running(self, way: Way, *, alone: bool = False) -> Iterator[None]:
+    def _running(self, *, alone: bool = False) -> Iterator[None]:
         with ExitStack() as stack:
             for each in self._deployments:
-                stack.enter_context(each.running(way.url(each.database), 1 if alone else each.processes))
+                stack.enter_context(each.running(each.database, 1 if alone else each.processes))
             self._on_each(lambda each: each.wait_until_ready())
             yield
 
-    def _at_distance(self, name: str) -> dict[str, Any]:
-        plan = self._plan
-        with way_to(self._postgres.port, DELAYS_MS[name], self._directory) as way:
-            round_trip_ms = way.round_trip_ms(self._deployments[0].database)
-            with self._running(way):
-                pids = {side: each.pids for side, each in self._sides.items()}
-                print(f"    {name}: a round trip takes {round_trip_ms} ms; processes: {pids}", flush=True)
-                self._on_each(self._warm_up)
-                self._on_each(lambda each: each.check_deduplication())
-                self._postgres.settle()
-                loads = {load: self._under_load(load, way) for load in plan.loads}
-                if name != plan.distances[-1]:  # The last processes are killed, for the check of durability.
-                    self._on_each(lambda each: each.stop())
-        return {"round_trip_ms": round_trip_ms, "loads": loads}
+    def _under_loads(self) -> dict[str, Any]:
+        """Kills the processes at the end, for the check of durability."""
+        with self._running():
+            self._on_each(self._warm_up)
+            self._on_each(lambda each: each.check_deduplication())
+            self._postgres.settle()
+            return {load: self._under_load(load) for load in self._plan.loads}
 
     def _warm_up(self, deployment: Deployment) -> None:
         for _ in range(self._plan.warm_up_each):
-            deployment.play(map(reservation, range(self._plan.pools)), follows_hints=True)
+            deployment.play(map(reservation, range(self._plan.pools)))
 
-    def _under_load(self, load: str, way: Way) -> dict[str, Any]:
-        order = [side for side in self._sides if SIDES[side].runs(load)]
+    def _under_load(self, load: str) -> dict[str, Any]:
+        order = list(self._sides)
         results = {side: self._tune(side, load) | {"rounds": []} for side in order}
         for side in order:
             self._use(side, results[side]["settings"])
@@ -144,14 +127,12 @@ class Measurement:
         for _ in range(self._plan.rounds):
             for side in order:
                 self._use(side, results[side]["settings"])
-                results[side]["rounds"].append(self._round(side, load, way, self._plan.round_s))
+                results[side]["rounds"].append(self._round(side, load, self._plan.round_s))
             order.reverse()  # No side always inherits the background work of the same neighbour.
         for side, own in results.items():
             middle = {name: median(each[name] for each in own["rounds"]) for name in own["rounds"][0]}
             costs = " + ".join(f"{name} {middle[f'{name}_cpu_us']:.0f}" for name in COSTS)
             note = own["settings"] or "default settings"
-            if middle["at_owner"]:
-                note = f"{middle['at_owner']:.0%} at the owner"
             speed = f"{middle['per_second']:,.0f}/s, median {middle['median_ms']} ms, p99 {middle['p99_ms']} ms"
             print(f"    {load}, {side}: {speed}, CPU µs: {costs}; {note}", flush=True)
         return {"sides": results}
@@ -184,28 +165,27 @@ class Measurement:
             self._sides[side].use(**settings)
 
     def _play(self, side: str, load: str, seconds: float) -> Played:
-        batch = SIDES[side].batch
-        requests = requests_of(load, self._plan.pools, batch)
-        callers = max(1, callers_of(load, self._plan.callers) // batch)
-        how = {"follows_hints": SIDES[side].follows_hints, "arrivals_per_s": ARRIVALS_PER_S.get(load, 0)}
-        return self._sides[side].play(requests, seconds, callers, **how)
+        requests = requests_of(load, self._plan.pools)
+        callers = callers_of(load, self._plan.callers)
+        return self._sides[side].play(requests, seconds, callers, arrivals_per_s=ARRIVALS_PER_S.get(load, 0))
 
-    def _cpu_s(self, deployment: Deployment, way: Way) -> dict[str, float]:
+    def _cpu_s(self, deployment: Deployment) -> dict[str, float]:
         idle = [pid for each in self._deployments if each is not deployment for pid in each.pids]
         idle_s = sum(cpu_s_by_pid(idle).values())
-        used_s = {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "proxy": way.cpu_s(), "idle": idle_s}
+        used_s = {"service": deployment.cpu_s(), "server": self._postgres.cpu_s(), "idle": idle_s}
         used_s["standby"] = 0.0
+        used_s["proxy"] = 0.0
         if self._standby:
             used_s["standby"] = self._standby.cpu_s()
-            used_s["proxy"] += self._standby.proxy_cpu_s()
+            used_s["proxy"] = self._standby.proxy_cpu_s()
         return used_s
 
-    def _round(self, side: str, load: str, way: Way, seconds: float) -> dict[str, float]:
+    def _round(self, side: str, load: str, seconds: float) -> dict[str, float]:
         deployment = self._sides[side]
         others_before = cpu_s_by_pid(self._postgres.pids_outside(deployment.database))
-        before = self._cpu_s(deployment, way)
+        before = self._cpu_s(deployment)
         played = self._play(side, load, seconds)
-        used_s = {name: now - before[name] for name, now in self._cpu_s(deployment, way).items()}
+        used_s = {name: now - before[name] for name, now in self._cpu_s(deployment).items()}
         # Idle nodes still renew their leases. That work of the server is not this side's.
         others_s = sum(now - others_before[pid] for pid, now in cpu_s_by_pid(others_before).items())
         used_s["server"] = max(0.0, used_s["server"] - others_s)
@@ -215,7 +195,6 @@ class Measurement:
             "per_second": round(played.requests / played.seconds, 1),
             **{f"{name}_cpu_us": round(used_s[name] / played.requests * 1e6, 1) for name in COSTS},
             "idle_percent": round(used_s["idle"] / played.seconds * 100, 1),
-            "at_owner": round(played.at_owner / max(1, len(played.reservations)), 3),
             "retries": played.retries,
             "median_ms": played.latency_ms(0.5),
             "p99_ms": played.latency_ms(0.99),
@@ -225,7 +204,7 @@ class Measurement:
 
 def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
     if not has_compiler():
-        plan = replace(plan, sides=tuple(side for side in plan.sides if not SIDES[side].is_compiled))
+        plan = replace(plan, sides=tuple(side for side in plan.sides if side != "compiled"))
     postgres = Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400")
     standby = None
     if plan.standby_ms:
@@ -241,7 +220,7 @@ def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
 def measure_service(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
     plan = QUICK if quick else Plan()
-    return measure_plan(plan.published(), interpreter("actorkit"), directory)
+    return measure_plan(plan, interpreter("actorkit"), directory)
 
 
 def measure_standby(directory: Path, *, quick: bool) -> dict[str, Any]:

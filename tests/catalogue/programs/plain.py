@@ -1,4 +1,4 @@
-"""No idiom at all. The benchmark compares the other programs with this one."""
+"""No idiom at all."""
 
 from actorkit import Event, PersistentActor, State, applies, command, published, query
 

@@ -1,4 +1,4 @@
-"""No idiom at all. The benchmark compares the other state actors with this one."""
+"""No idiom at all."""
 
 from actorkit import State, StateActor, command, published, query
 

@@ -100,7 +100,7 @@ public class Harness {
   static String stored(String url) throws SQLException {
     var counts = new TreeMap<String, Long>();
     try (var connection = DriverManager.getConnection(url)) {
-      var rows = connection.createStatement().executeQuery("SELECT persistence_id, count(*) FROM journal GROUP BY 1");
+      var rows = connection.createStatement().executeQuery("SELECT persistence_id, count(*) FROM event_journal GROUP BY 1");
       while (rows.next()) counts.put(rows.getString(1).split("\\|")[1], rows.getLong(2));
     }
     return json(counts);
@@ -108,9 +108,9 @@ public class Harness {
 
   /** Creates the tables as the plugin ships them, without those for durable state. */
   static void createTables(String url) throws IOException, SQLException {
-    var schema = Harness.class.getResourceAsStream("schema/postgres/postgres-create-schema-legacy.sql");
+    var schema = Harness.class.getResourceAsStream("schema/postgres/postgres-create-schema.sql");
     try (var connection = DriverManager.getConnection(url)) {
-      if (connection.getMetaData().getTables(null, null, "journal", null).next()) return;
+      if (connection.getMetaData().getTables(null, null, "event_journal", null).next()) return;
       for (var statement : new String(schema.readAllBytes()).split(";")) {
         if (!statement.contains("durable_state")) connection.createStatement().execute(statement);
       }
@@ -128,8 +128,10 @@ public class Harness {
     var settings = new TreeMap<String, String>();
     for (var name : new String[] {"batchSize", "parallelism"}) settings.put(name, config.getString("jdbc-journal." + name));
     settings.put("dispatcher throughput", config.getString("pekko.actor.default-dispatcher.throughput"));
+    settings.put("setup", Stocks.SETUP);
     settings.put("JVM", System.getProperty("options"));
     var versions = new TreeMap<>(Map.of("Java", System.getProperty("java.version")));
+    versions.put("pgjdbc", org.postgresql.Driver.class.getPackage().getImplementationVersion());
     versions.put("pekko", config.getString("pekko.version"));
     versions.put("pekko-persistence-jdbc", JdbcAsyncWriteJournal.class.getPackage().getImplementationVersion());
     return "{\"versions\": " + json(versions) + ", \"settings\": " + json(settings) + "}";

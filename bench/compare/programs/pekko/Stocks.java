@@ -7,20 +7,27 @@ import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
 import org.apache.pekko.actor.ActorSystem;
+import org.apache.pekko.actor.Props;
 import org.apache.pekko.actor.typed.ActorRef;
 import org.apache.pekko.actor.typed.Scheduler;
 import org.apache.pekko.actor.typed.javadsl.Adapter;
 import org.apache.pekko.actor.typed.javadsl.AskPattern;
+import org.apache.pekko.persistence.AbstractPersistentActor;
 import org.apache.pekko.persistence.typed.PersistenceId;
 import org.apache.pekko.persistence.typed.javadsl.CommandHandler;
 import org.apache.pekko.persistence.typed.javadsl.EventHandler;
 import org.apache.pekko.persistence.typed.javadsl.EventSourcedBehavior;
 import org.apache.pekko.serialization.JSerializer;
 
-/** Pekko: one event-sourced actor per stock, started by its first command. Harness.java runs it. */
+/**
+ * Pekko: one event-sourced actor per stock, started by its first command. Harness.java runs it.
+ *
+ * <p>The system property {@code setup} selects the actor: {@code persist} or {@code persistAsync}.
+ */
 public class Stocks {
   static final String SOLD_OUT = "", NO_KEY = "";
   static final int ID_CHARS = 32;
+  static final String SETUP = System.getProperty("setup");
 
   /** The request is the idempotency key. */
   record Reserve(long units, String request, ActorRef<String> replyTo) {}
@@ -31,6 +38,20 @@ public class Stocks {
   static class State {
     long free = 1_000_000_000_000L;
     final HashMap<String, String> replies = new HashMap<>();
+
+    /** The reply to a repeated or rejected command, or null if the command must store an event. */
+    String replyWithoutEvent(Reserve command) {
+      var earlier = replies.get(command.request());
+      if (earlier != null) return earlier;
+      if (command.units() > free) return SOLD_OUT;
+      return null;
+    }
+
+    State apply(Reserved event) {
+      free -= event.units();
+      if (!event.request().isEmpty()) replies.put(event.request(), event.reservation());
+      return this;
+    }
   }
 
   static String newId() {
@@ -39,6 +60,7 @@ public class Stocks {
     return HexFormat.of().formatHex(token);
   }
 
+  /** A typed actor. Its next command waits for the commit, so only different entities share one. */
   static class Stock extends EventSourcedBehavior<Reserve, Reserved, State> {
     Stock(int key) {
       super(PersistenceId.of("Stock", Integer.toString(key)));
@@ -52,9 +74,8 @@ public class Stocks {
     @Override
     public CommandHandler<Reserve, Reserved, State> commandHandler() {
       return (state, command) -> {
-        var earlier = command.request().isEmpty() ? null : state.replies.get(command.request());
-        if (earlier != null) return Effect().reply(command.replyTo(), earlier);
-        if (command.units() > state.free) return Effect().reply(command.replyTo(), SOLD_OUT);
+        var reply = state.replyWithoutEvent(command);
+        if (reply != null) return Effect().reply(command.replyTo(), reply);
         var event = new Reserved(newId(), command.units(), command.request());
         return Effect().persist(event).thenReply(command.replyTo(), after -> event.reservation());
       };
@@ -62,11 +83,52 @@ public class Stocks {
 
     @Override
     public EventHandler<State, Reserved> eventHandler() {
-      return (state, event) -> {
-        state.free -= event.units();
-        if (!event.request().isEmpty()) state.replies.put(event.request(), event.reservation());
-        return state;
-      };
+      return State::apply;
+    }
+  }
+
+  /**
+   * A classic actor, because typed ones have no {@code persistAsync}. It takes commands during a commit, and their
+   * events share the next one. The state includes these pending events, so every reply waits until they are stored.
+   */
+  static class AsyncStock extends AbstractPersistentActor {
+    private final String id;
+    private final State state = new State();
+
+    AsyncStock(int key) {
+      id = PersistenceId.of("Stock", Integer.toString(key)).id();
+    }
+
+    @Override
+    public String persistenceId() {
+      return id;
+    }
+
+    @Override
+    public Receive createReceiveRecover() {
+      return receiveBuilder().match(Reserved.class, state::apply).build();
+    }
+
+    @Override
+    public Receive createReceive() {
+      return receiveBuilder().match(Reserve.class, this::reserve).build();
+    }
+
+    private void reserve(Reserve command) {
+      var reply = state.replyWithoutEvent(command);
+      if (reply != null) {
+        deferAsync(reply, command.replyTo()::tell);
+        return;
+      }
+      var event = new Reserved(newId(), command.units(), command.request());
+      state.apply(event);
+      persistAsync(event, stored -> command.replyTo().tell(stored.reservation()));
+    }
+
+    /** The state has an event that the journal lacks. Pekko stops the actor by itself only after a failed write. */
+    @Override
+    public void onPersistRejected(Throwable cause, Object event, long sequenceNumber) {
+      getContext().stop(getSelf());
     }
   }
 
@@ -102,7 +164,15 @@ public class Stocks {
   private final ConcurrentHashMap<Integer, ActorRef<Reserve>> stocks = new ConcurrentHashMap<>();
 
   ActorRef<Reserve> get(int key) {
-    return stocks.computeIfAbsent(key, absent -> Adapter.spawnAnonymous(system, new Stock(key)));
+    return stocks.computeIfAbsent(key, this::spawn);
+  }
+
+  private ActorRef<Reserve> spawn(int key) {
+    return switch (SETUP) {
+      case "persist" -> Adapter.spawnAnonymous(system, new Stock(key));
+      case "persistAsync" -> Adapter.toTyped(system.actorOf(Props.create(AsyncStock.class, () -> new AsyncStock(key))));
+      default -> throw new IllegalArgumentException("unknown setup " + SETUP);
+    };
   }
 
   CompletionStage<String> reserve(ActorRef<Reserve> stock, long units, String request) {

@@ -8,17 +8,17 @@
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence-typed_2.13</artifactId>
-      <version>1.7.0</version>
+      <version>2.1.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence-query_2.13</artifactId>
-      <version>1.7.0</version>
+      <version>2.1.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence-jdbc_2.13</artifactId>
-      <version>1.1.1</version>
+      <version>2.0.0</version>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>

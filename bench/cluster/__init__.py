@@ -1,1 +1,0 @@
-"""Calls between nodes, and how work spreads over them."""

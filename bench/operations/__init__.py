@@ -1,1 +1,0 @@
-"""The console, tracing and ``actorkit diff``."""

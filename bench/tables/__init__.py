@@ -1,1 +1,0 @@
-"""Projections into SQL tables, and their rebuilds."""
