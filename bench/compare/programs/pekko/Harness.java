@@ -126,7 +126,9 @@ public class Harness {
   static String description() {
     var config = stocks.system.settings().config();
     var settings = new TreeMap<String, String>();
-    for (var name : new String[] {"batchSize", "parallelism"}) settings.put(name, config.getString("jdbc-journal." + name));
+    for (var name : new String[] {"batchSize", "parallelism", "write-response-global-order"}) {
+      settings.put(name, config.getString("jdbc-journal." + name));
+    }
     settings.put("dispatcher throughput", config.getString("pekko.actor.default-dispatcher.throughput"));
     settings.put("setup", Stocks.SETUP);
     settings.put("JVM", System.getProperty("options"));

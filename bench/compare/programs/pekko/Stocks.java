@@ -1,3 +1,4 @@
+import com.typesafe.config.ConfigFactory;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -159,7 +160,7 @@ public class Stocks {
     }
   }
 
-  final ActorSystem system = ActorSystem.create();
+  final ActorSystem system = ActorSystem.create("stocks", ConfigFactory.load().getConfig(SETUP).withFallback(ConfigFactory.load()));
   private final Scheduler scheduler = Adapter.toTyped(system).scheduler();
   private final ConcurrentHashMap<Integer, ActorRef<Reserve>> stocks = new ConcurrentHashMap<>();
 
