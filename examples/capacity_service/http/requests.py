@@ -5,6 +5,7 @@ and for a client's ``reservation_id``, and is refused where absence would do mor
 """
 
 import math
+from codecs import BOM_UTF8
 from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
@@ -237,7 +238,7 @@ class Body[T]:
     def decode(self, body: bytes) -> T:
         """Raises ``Problem`` that says what is wrong, and where."""
         try:
-            return self._decode(body.decode("utf-8-sig"))
+            return self._decode(body.removeprefix(BOM_UTF8).decode())
         except UnicodeDecodeError:
             raise Problem(400, "invalid-request", "The body is not UTF-8.") from None
         except (msgspec.MsgspecError, RecursionError) as error:
