@@ -21,7 +21,7 @@ def test_only_the_classes_of_this_file_are_visible():
     visible = program.entity_classes(PersistentActor)
     for cls in visible:
         visible += program.entity_classes(cls)
-    assert {module for module in map(module_of, visible) if module.startswith("tests.")} == {__name__}
+    assert {module for module in map(module_of, visible) if not module.startswith("actorkit.")} == {__name__}
 
 
 def test_the_collected_classes_do_not_make_every_test_collect_garbage(monkeypatch):
@@ -31,7 +31,7 @@ def test_the_collected_classes_do_not_make_every_test_collect_garbage(monkeypatc
     monkeypatch.setattr(entity_classes, "_known", {})
     monkeypatch.setattr(gc, "freeze", lambda: None)
     entity_classes._collect_leftovers()
-    assert entity_classes._is_steady()
+    assert entity_classes._is_steady(lasting)
 
 
 async def test_a_node_on_real_time_has_a_long_lease():

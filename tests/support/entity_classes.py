@@ -10,15 +10,17 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
-from actorkit import PersistentActor, ShardedActor, StateActor
+from actorkit import PersistentActor, ShardedActor
 from actorkit._base import program
 
 _PROJECT = Path(__file__).parents[2]
-_IMPORT = re.compile(r"from (tests[\w.]*|\.\w*) import (\([^)]*\)|.*)")
-_DOTTED_NAME = re.compile(r"\btests(?:\.\w+)+")
+_FOLDERS = ("tests", "examples", "bench")
+_IMPORT = re.compile(rf"from ((?:{'|'.join(_FOLDERS)})[\w.]*|\.\w*) import (\([^)]*\)|.*)")
+_DOTTED_NAME = re.compile(rf"\b(?:{'|'.join(_FOLDERS)})(?:\.\w+)+")
 
 _known: dict[int, str] = {}
 """The module of each entity class that was alive when the previous test began, by the class's ``id``."""
@@ -30,22 +32,24 @@ _frozen_for: set[Path] = set()
 
 @contextmanager
 def classes_of(test_file: Path) -> Iterator[None]:
-    """Hide the entity classes of test code that ``test_file`` does not use, and keep all classes alive.
+    """Hide the entity classes of the tests, examples and benchmarks that ``test_file`` does not use.
 
-    Classes that earlier tests defined are collected first. A leftover class could share the name of a test's own class,
-    and one that was collected between two starts would turn a rollback into a new release.
+    Classes that earlier tests defined are collected first, and the others stay alive. A leftover class could share the
+    name of a test's own class, and one that was collected between two starts would turn a rollback into a new release.
     """
+    kept = _living()
     # Hundreds of tests leave so many objects that each collection takes a second, so each file freezes them once.
-    if not _is_steady() or test_file not in _frozen_for:
+    if not _is_steady(kept) or test_file not in _frozen_for:
+        kept.clear()
         has_frozen = _collect_leftovers()
         if has_frozen:
             _frozen_for.add(test_file)
-    kept, unused = _living(), _unused_modules(test_file)
-    hidden = {number for number, module in _known.items() if module in unused or module in GENERATED}
-    hidden |= {id(cls) for cls in kept if _is_unused_example(cls, test_file)}
+        kept = _living()
+    unused = _unused_modules(test_file) | GENERATED
+    hidden = {cls for cls in kept if _known.get(id(cls)) in unused}
 
     def visible(base: type[Any]) -> list[type[Any]]:
-        return [each for each in original(base) if id(each) not in hidden]
+        return list(filter(program.running.has, filterfalse(hidden.__contains__, base.__subclasses__())))
 
     original = program.entity_classes
     program.entity_classes = visible
@@ -54,13 +58,7 @@ def classes_of(test_file: Path) -> Iterator[None]:
     finally:
         program.entity_classes = original
         kept.clear()
-
-
-def _is_unused_example(cls: type[Any], test_file: Path) -> bool:
-    """A node looks for the replaced states of every ``StateActor`` that it sees, and some tests count such reads."""
-    if not cls.__module__.startswith(("examples.", "bench.")) or not issubclass(cls, StateActor):
-        return False
-    return cls.__module__.rpartition(".")[0] not in test_file.read_text()
+        hidden.clear()
 
 
 def _living() -> list[type[Any]]:
@@ -70,8 +68,8 @@ def _living() -> list[type[Any]]:
     return found
 
 
-def _is_steady() -> bool:
-    return set(map(id, _living())) == _known.keys()
+def _is_steady(living: list[type[Any]]) -> bool:
+    return set(map(id, living)) == _known.keys()
 
 
 def _collect_leftovers() -> bool:
@@ -101,14 +99,14 @@ def module_of(cls: type[Any]) -> str:
 
 @cache
 def _files() -> dict[str, Path]:
-    """Return the files under ``tests/`` by the names of their modules."""
-    files = (_PROJECT / "tests").rglob("*.py")
+    """Return the files of the tests, the examples and the benchmarks by the names of their modules."""
+    files = [file for folder in _FOLDERS for file in (_PROJECT / folder).rglob("*.py")]
     return {".".join(file.relative_to(_PROJECT).with_suffix("").parts): file for file in files}
 
 
 @cache
 def _imported_by(module: str) -> set[str]:
-    """Return the test modules that ``module`` imports or names in a string, and its folder's ``conftest``."""
+    """Return the modules that ``module`` imports or names in a string, and its folder's ``conftest``."""
     text, package = _files()[module].read_text(), module.rpartition(".")[0]
     names = {f"{package}.conftest", *_DOTTED_NAME.findall(text)}
     for source, members in _IMPORT.findall(text):
@@ -119,7 +117,7 @@ def _imported_by(module: str) -> set[str]:
 
 @cache
 def _unused_modules(test_file: Path) -> set[str]:
-    """Return the modules under ``tests/`` that ``test_file`` does not import, directly or through others."""
+    """Return the modules that ``test_file`` does not import, directly or through others."""
     unused = set(_files())
     pending = {module for module, file in _files().items() if file == test_file}
     while pending:
