@@ -15,7 +15,7 @@ from tests.ticket_shop.shops import shop_here
 
 pytestmark = pytest.mark.thorough
 
-CHROMIUM = shutil.which("chromium")
+CHROMIUM = shutil.which("chromium-headless-shell")
 JSON = {"content-type": "application/json"}
 
 
@@ -46,7 +46,7 @@ CLICK_CANCEL = """<script>
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not on the PATH")
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium-headless-shell is not on the PATH")
 @pytest.mark.timeout(300)
 async def test_the_page_cancels_an_order_whose_id_has_characters_of_urls(tmp_path: Path) -> None:
     async with shop_here() as shop:

@@ -24,7 +24,7 @@ from tests.ticket_shop.shops import PATIENCE_S, PROJECT, Shop, shop_here, shop_p
 
 pytestmark = pytest.mark.thorough
 
-CHROMIUM = shutil.which("chromium")
+CHROMIUM = shutil.which("chromium-headless-shell")
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ async def test_a_large_order_goes_on_when_what_it_is_has_been_approved(shop: Sho
     assert await shop.cancel("o-1") == 409
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not on the PATH")
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium-headless-shell is not on the PATH")
 @pytest.mark.slow
 @pytest.mark.heavy
 @pytest.mark.timeout(300)

@@ -3,17 +3,16 @@
 import asyncio
 import os
 import re
-import shutil
 import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
 lazy from playwright.async_api import async_playwright, expect
 
 import actorkit
 from tests.node.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_order, con_queue, con_refused
+from tests.support.programs import required
 from tests.support.waiting import until
 
 PROJECT = Path(__file__).parents[3]
@@ -93,9 +92,8 @@ async def fill(system, fix):
 
 @asynccontextmanager
 async def chromium(**options):
-    """The Chromium on the PATH. Playwright downloads no browser of its own."""
-    if (program := shutil.which("chromium")) is None:
-        pytest.skip("chromium is not on the PATH")
+    """Debian's Chromium without its own windows, which starts in less than half the time. Playwright downloads none."""
+    program = required("chromium-headless-shell")
     expect.set_options(timeout=PATIENCE_S * 1000)
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
