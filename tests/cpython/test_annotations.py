@@ -6,6 +6,7 @@ from types import ModuleType
 import pytest
 
 from actorkit.errors import DeclarationError
+from tests.support.entity_classes import GENERATED
 
 IMPORTS = """
 from dataclasses import dataclass
@@ -69,6 +70,7 @@ FUTURE = "from __future__ import annotations\n"
 def imported(request, monkeypatch):
     def load(source):
         module = ModuleType("".join(filter(str.isalnum, request.node.name))[-40:].lower())
+        GENERATED.add(module.__name__)
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(source, f"{module.__name__}.py", "exec", dont_inherit=True), vars(module))
         return module

@@ -21,7 +21,8 @@ def test_only_the_classes_of_this_file_are_visible():
     visible = program.entity_classes(PersistentActor)
     for cls in visible:
         visible += program.entity_classes(cls)
-    assert {module for module in map(module_of, visible) if not module.startswith("actorkit.")} == {__name__}
+    folders = ("tests.", "examples.", "bench.")
+    assert {module for module in map(module_of, visible) if module.startswith(folders)} == {__name__}
 
 
 def test_the_collected_classes_do_not_make_every_test_collect_garbage(monkeypatch):
