@@ -32,7 +32,7 @@ totals() {
 # Programs that tests run, and their Debian packages. promtool comes with prometheus.
 export PATH="$PATH:/usr/sbin"
 missing=()
-for entry in chromium-headless-shell curl gcc haproxy ip:iproute2 nginx openssl pgbouncer prometheus ${further_programs-}; do
+for entry in chromium chromium-headless-shell curl gcc haproxy ip:iproute2 nginx openssl pgbouncer prometheus ${further_programs-}; do
   command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}")
 done
 [[ " ${missing[*]-} " != *" gcc "* ]] || missing+=(libc6-dev)

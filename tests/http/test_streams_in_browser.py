@@ -78,7 +78,7 @@ async def site(tmp_path):
         async with (
             ActorSystem(shards=4) as system,
             nginx(tmp_path, PROXY, f"127.0.0.1:{port}") as proxy,
-            chromium(ignore_default_args=["--disable-back-forward-cache"]) as browser,
+            chromium("chromium", ignore_default_args=["--disable-back-forward-cache"]) as browser,
         ):
             yield system, port, await browser.new_page(base_url=f"http://{proxy}")
 

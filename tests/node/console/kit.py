@@ -91,13 +91,12 @@ async def fill(system, fix):
 
 
 @asynccontextmanager
-async def chromium(**options):
-    """Debian's Chromium without its own windows, which starts in less than half the time. Playwright downloads none."""
-    program = required("chromium-headless-shell")
+async def chromium(program="chromium-headless-shell", **options):
+    """A Chromium on the PATH. The headless shell starts in less than half the time, but has no back/forward cache."""
     expect.set_options(timeout=PATIENCE_S * 1000)
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
-            executable_path=program, args=["--disable-background-networking"], **options
+            executable_path=required(program), args=["--disable-background-networking"], **options
         )
         try:
             yield browser
