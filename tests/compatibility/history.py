@@ -1,16 +1,10 @@
 """Released versions of actorkit and their data, unpacked for tests."""
 
-import atexit
 import fcntl
 import gzip
-import io
-import shutil
 import subprocess
 import sys
-import tarfile
-import tempfile
 import tomllib
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -19,6 +13,7 @@ from tests.support.programs import directory_of
 
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
+_BYTECODE = PROJECT / "build" / "bytecode-of-releases"
 COMMITS = {
     "0.1.0": "5eb834a",
     "0.1.1": "7f5fd7a",
@@ -58,21 +53,16 @@ def released_file(release, path):
 def unpack_release(release, directory):
     """Writes the files of a release into ``directory``, and returns it."""
     commit = COMMITS.get(release, release)
-    with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
-        files.extractall(directory)
+    archive = _git(commit, "archive", commit)
+    directory.mkdir(parents=True, exist_ok=True)
+    # The module ``tarfile`` needs a second longer.
+    subprocess.run(["tar", "-xf", "-", "--no-same-owner"], input=archive, cwd=directory, check=True)
     # Compiling a release takes seconds. All copies have the commit's timestamps, so they can share their bytecode.
     for package in {file.parent for file in (directory / "actorkit").rglob("*.py")}:
-        shared = _bytecode_directory(commit) / package.relative_to(directory)
+        shared = _BYTECODE / commit / package.relative_to(directory)
         shared.mkdir(parents=True, exist_ok=True)
         (package / "__pycache__").symlink_to(shared)
     return directory
-
-
-@cache
-def _bytecode_directory(commit):
-    directory = tempfile.mkdtemp(prefix=f"actorkit-bytecode-{commit}-")
-    atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    return Path(directory)
 
 
 def _project_of(tree):

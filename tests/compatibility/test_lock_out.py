@@ -67,8 +67,17 @@ def heartbeat_of(name, *supports, **labels):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "release",
-    [*(pytest.param(each, marks=pytest.mark.old_release) for each in ("0.1.1", "0.4.0", "0.8.0")), "0.9.0"],
+    ("url", "release"),
+    [
+        ("postgres", "0.9.0"),
+        pytest.param("sqlite", "0.9.0", marks=pytest.mark.old_release),
+        *(
+            pytest.param(url, release, marks=pytest.mark.old_release)
+            for url in ("sqlite", "postgres")
+            for release in ("0.1.1", "0.4.0", "0.8.0")
+        ),
+    ],
+    indirect=["url"],
 )
 async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(tmp_path, url, release):
     released = unpack_release(release, tmp_path / release)

@@ -215,6 +215,8 @@ from itertools import count
 from actorkit.journal.sqlite import SqliteJournal, files, migrations, upgrade
 
 migrations._ROWS_AT_ONCE, upgrade._PAGES_AT_ONCE = 500, 20
+# One whole upgrade resolves the lazy imports, which each child would otherwise repeat.
+asyncio.run(SqliteJournal(shutil.copy(sys.argv[1], f"{sys.argv[1]}.whole")).upgrade(lambda *_: None))
 connect = sqlite3.connect
 for last in count():
     file = shutil.copy(sys.argv[1], f"{sys.argv[1]}.{last}")

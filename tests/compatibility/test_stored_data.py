@@ -1,4 +1,8 @@
-"""Data that a release stored opens in the working tree, whole, and its pending work is finished."""
+"""Data that a release stored opens in the working tree, whole, and its pending work is finished.
+
+Each change opens the previous release's data, and the oldest data of each kind of store, which passes every migration.
+The release check opens the rest.
+"""
 
 import json
 import os
@@ -7,7 +11,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import JOURNALS, PROJECT, unpack_data
+from tests.compatibility.history import JOURNALS, PROJECT, unpack_data, with_previous
 
 pytestmark = pytest.mark.thorough
 
@@ -42,6 +46,7 @@ def test_pending_work_of_0_1_1_on_sqlite_is_finished(tmp_path, source):
 
 
 @pytest.mark.slow
+@pytest.mark.old_release
 @pytest.mark.timeout(300)
 def test_pending_work_of_0_2_0_on_sqlite_is_finished(tmp_path):
     assert "OK: " in run("0.2.0", "read.py", unpack_data("0.2.0", tmp_path), ONLY="sqlite")
@@ -60,7 +65,9 @@ def test_pending_work_on_postgres_is_finished(tmp_path, postgres, release):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize(
+    "release", with_previous("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")
+)
 def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release):
     assert "OK: " in run(release, reader_of(release), unpack_data(release, tmp_path), "sqlite")
 
@@ -81,7 +88,7 @@ def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values
         ("0.3.0", "postgresql"),
         ("0.3.0", "partitions"),
         ("0.3.0", "backup"),
-        ("0.4.0", "postgresql"),
+        pytest.param("0.4.0", "postgresql", marks=pytest.mark.old_release),
         ("0.4.0", "partitions"),
         ("0.4.0", "postgresql-backup"),
         ("0.4.0", "partitions-backup"),
