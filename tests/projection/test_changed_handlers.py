@@ -152,6 +152,7 @@ async def test_each_release_gets_the_rows_of_its_own_code(shop, system, url):
     assert await run(system, url, raised.Sales, SHOWN) == [(3,)]
 
 
+@pytest.mark.long_cases("sqlite")
 async def test_a_switch_drops_the_versions_before_the_one_that_it_replaces(shop, system, url):
     for rate in range(1, 6):
         assert await run(system, url, shop(("RATE = 1", f"RATE = {rate}")).Sales, SOLD) == [(rate,)]
@@ -209,6 +210,7 @@ async def test_accept_gives_a_version_that_is_being_built_the_rows_that_readers_
     assert await run(system, url, new, VERSIONS) == [(1,), (2,)]
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.usefixtures("quick_checks")
 async def test_a_dropped_event_that_still_fails_is_dropped_again(shop, product, system, url):
     fails = ("event.units", "event.units // event.units")
@@ -231,6 +233,7 @@ async def test_an_edit_in_the_deploy_of_another_python_is_noticed(shop, system, 
     assert await run(system, url, shop().Sales, SHOWN) == [(1,)]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_commands_mean_the_version_that_a_rollback_has_returned_to(shop, system, url):
     async def rebuilt():
         return (await cli(url, "rebuild", "sales")).output.partition(" is ")[0]

@@ -182,6 +182,7 @@ async def test_each_event_counts_once_whichever_statement_is_the_last(system, ur
         await assert_equals_model(system, tables, model)
 
 
+@pytest.mark.long_cases("sqlite-all", "postgresql-each")
 @pytest.mark.thorough
 @pytest.mark.parametrize("failing", [Filled([Line("egg", 1), Line("tea", 1)]), Reduced(-1)], ids=["each", "all"])
 async def test_an_event_that_fails_for_one_child_changes_none_until_it_is_retried(system, url, failing):
@@ -213,6 +214,7 @@ async def test_a_bad_key_is_a_dead_letter_that_says_why(system, url):
     assert await run(system, url, lenient, "SELECT count(*) FROM lines") == [(12,)]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_key_function_that_raises_stops_only_its_entity(system, url):
     keys = {"raises": 0, "beyond 64 bits": 1, "a bool": 2, "good": 3}
     for id, sku in keys.items():
@@ -225,6 +227,7 @@ async def test_a_key_function_that_raises_stops_only_its_entity(system, url):
     assert "is True" in errors[b"children.cart/a bool"]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_an_event_that_when_leaves_out_names_and_replaces_nothing(system, url):
     class Last(Table):
         cart: str = key()
@@ -240,6 +243,7 @@ async def test_an_event_that_when_leaves_out_names_and_replaces_nothing(system, 
         assert await differences(system, tables, Last) == []
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_the_event_loop_runs_between_the_slices_of_a_large_batch(system, url):
     turns = []
     loop = asyncio.get_running_loop()
@@ -285,6 +289,7 @@ def with_keys(**keys):
     return type(Table)("Keyed", (Table,), body)
 
 
+@pytest.mark.long_cases("sqlite-child to *", "sqlite-swapped", "postgresql-* to child")
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "tables",
@@ -301,6 +306,7 @@ async def test_other_keys_get_a_new_version(system, url, tables):
     assert await run(system, url, tables[1], SHOWN) == [(2,)]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_table_that_was_resumed_while_no_process_ran_starts_with_its_own_keys_only(system, url):
     table = with_keys(a="id", b="child")
     await run(system, url, table)
@@ -342,6 +348,7 @@ class Seats(Table):
         self.mail = self.mail or event.mail
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.thorough
 async def test_an_erasure_makes_the_sealed_column_of_one_child_unreadable(url, tmp_path):
     async with ActorSystem("memory://", entities=[Party]) as system, Vault(f"sqlite:///{tmp_path}/keys.db") as vault:
@@ -356,6 +363,7 @@ async def test_an_erasure_makes_the_sealed_column_of_one_child_unreadable(url, t
             assert await differences(system, tables, Seats) == []
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.slow
 async def test_a_rebuild_after_a_restore_removes_the_lost_children(url, tmp_path):
     journal = f"sqlite:///{tmp_path}/journal.db"

@@ -115,6 +115,7 @@ async def test_the_cursors_of_a_deleted_state_row_are_not_used(url):
         assert await sell(system, url, Totals, 2, "totals") == [42]
 
 
+@pytest.mark.long_cases("sqlite")
 async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
     books = Books()
     async with ActorSystem("memory://", shards=2) as system:
@@ -122,6 +123,7 @@ async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
         assert await sell(system, url, books, 2, "credit", "debit") == [42, 42]
 
 
+@pytest.mark.long_cases("sqlite-dropped1", "postgresql-dropped0")
 @pytest.mark.parametrize("dropped", [["drafts"], ["drafts", "entries"]])
 async def test_only_an_operator_empties_a_table_whose_events_retention_may_have_removed(url, dropped):
     ledger = Ledger()
@@ -166,6 +168,7 @@ def test_a_table_a_projection_or_a_sink_that_skips_a_subclass_is_refused():
             Projections("memory://", "sqlite:///unused.db", [each])
 
 
+@pytest.mark.long_cases("sqlite-False", "postgresql-True")
 @pytest.mark.usefixtures("quick_checks")
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_a_table_whose_cursor_was_deleted_counts_no_event_twice(url, is_running):

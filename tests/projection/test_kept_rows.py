@@ -118,6 +118,7 @@ async def faults_of(shop, tables, table):
     return (await verify_table(shop.system.store, tables.engine, table, lambda *_: None))[2]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_method_for_deleted_that_changes_nothing_adds_no_row(shop, url):
     await shop.bill("acme", 900, 300, leaves=True)
     await shop.bill("unbilled", leaves=True)
@@ -139,6 +140,7 @@ async def test_a_method_for_deleted_that_changes_the_row_stores_it(shop, url):
     assert await run(shop.system, url, Closing, ROWS) == [("acme", 0, 2), ("acme", 900, 1)]
 
 
+@pytest.mark.long_cases("sqlite-Noted-*", "postgresql-Doubled-*")
 @pytest.mark.verifies("P18")
 @pytest.mark.parametrize(
     ("new", "rows"),
@@ -160,6 +162,7 @@ async def test_a_new_version_takes_over_the_rows_whose_events_are_gone(shop, url
     assert "projection.stopped" not in [each["event"] for each in logs]
 
 
+@pytest.mark.long_cases("sqlite-*-100", "postgresql-*-1")
 @pytest.mark.thorough
 @pytest.mark.parametrize("events_max", [1, 100])
 @pytest.mark.parametrize(
@@ -181,6 +184,7 @@ async def test_an_id_that_was_used_again_counts_each_event_once(shop, url, old, 
         assert await ask(tables, ROWS) == rows
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.thorough
 async def test_a_rollback_gets_the_rows_of_events_that_were_removed_meanwhile(shop, url):
     await shop.bill("acme", 700)
@@ -192,6 +196,7 @@ async def test_a_rollback_gets_the_rows_of_events_that_were_removed_meanwhile(sh
     assert await run(shop.system, url, Revenue, ROWS) == [("acme", 1460), ("stays", 5)]
 
 
+@pytest.mark.long_cases("sqlite-rebuild", "postgresql-rebuild twice", "postgresql-delete*")
 @pytest.mark.thorough
 @pytest.mark.parametrize("how", ["rebuild", "rebuild twice", "delete the cursors"])
 async def test_a_rebuild_in_place_keeps_the_rows(shop, url, how):
@@ -225,6 +230,7 @@ class Textual(Revenue, name="revenue"):
     cents: str = ""
 
 
+@pytest.mark.long_cases("sqlite-Textual", "postgresql-Renamed", "postgresql-Invoices")
 @pytest.mark.thorough
 @pytest.mark.usefixtures("quick_checks")
 @pytest.mark.parametrize("new", [Renamed, Textual, Invoices])

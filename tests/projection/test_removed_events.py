@@ -116,6 +116,12 @@ class Living(Table, name="line", entity=Order):
         self.units += event.units
 
 
+@pytest.fixture(autouse=True)
+def prompt_starts(monkeypatch):
+    """A start does not wait for a table that is stopped."""
+    monkeypatch.setattr("actorkit.projection.projections._BUILD_S", 0)
+
+
 @pytest.fixture
 def clock():
     clock = MovableClock()
@@ -156,6 +162,7 @@ async def stops_until_accepted(system, url, reader, name, version=1):
         assert await tables.problem(reader) == ""
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_sink_stops_before_each_loss(system, url, remove):
     mails = Mails()
     await run(system, url, mails)
@@ -168,6 +175,7 @@ async def test_a_sink_stops_before_each_loss(system, url, remove):
     assert mails.sent == [1, 2]
 
 
+@pytest.mark.long_cases("sqlite-ordered", "sqlite-kept rows", "postgresql-plain")
 @pytest.mark.parametrize("reader", [lines(), lines(ordered=True), kept()], ids=["plain", "ordered", "kept rows"])
 async def test_a_projection_that_lags_stops(system, url, remove, reader):
     await run(system, url, reader)
@@ -178,6 +186,7 @@ async def test_a_projection_that_lags_stops(system, url, remove, reader):
     assert await run(system, url, reader, UNITS) == [(1,)]
 
 
+@pytest.mark.long_cases("sqlite")
 async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove):
     await system.get(Order, "a").sell(9)
     await system.get(Order, "stays").sell(1)
@@ -295,6 +304,7 @@ async def test_a_sink_passes_removed_events_that_it_does_not_need(system, url, r
     assert mails.sent == [1, 2]
 
 
+@pytest.mark.long_cases("sqlite-rollback", "postgresql-correction")
 @pytest.mark.parametrize("last", [0.5, 1.0], ids=["correction", "rollback"])
 async def test_rows_that_only_a_version_has_which_was_never_shown_are_taken_over(system, url, remove, last):
     await system.get(Order, "free").sell(0)
@@ -310,6 +320,7 @@ async def test_rows_that_only_a_version_has_which_was_never_shown_are_taken_over
     assert await run(system, url, kept(last), UNITS) == [(10,)]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_the_version_with_the_only_copy_of_a_row_stays(system, url, remove):
     class Doubled(Living, name="line", entity=Order):
         doubled: int = 0

@@ -75,6 +75,7 @@ async def test_a_sink_without_its_position_refuses_to_start(system, url, other_u
     assert await run(system, url, Audit(), 3) == [30]
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.thorough
 async def test_a_time_replaces_a_lost_position(system, journal, url, other_url):
     since = (await leave_pending(system, other_url)).isoformat()
@@ -94,6 +95,7 @@ async def test_a_copy_of_the_journal_knows_its_sinks(journal, tmp_path, other_ur
         await run(copy, other_url, Mails())
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.thorough
 async def test_a_sink_needs_a_name_and_continues_under_it_when_its_class_is_renamed(system, url):
     class Notices(Mails): ...
@@ -106,6 +108,7 @@ async def test_a_sink_needs_a_name_and_continues_under_it_when_its_class_is_rena
     assert await run(system, url, Renamed(), 3) == [2, 3]
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.thorough
 async def test_a_sink_that_was_dropped_starts_afresh(system, url):
     await leave_pending(system, url)
@@ -113,6 +116,7 @@ async def test_a_sink_that_was_dropped_starts_afresh(system, url):
     assert await run(system, url, Mails(), 3) == [3]
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.thorough
 async def test_another_sink_starts_beside_one_that_was_removed(system, url):
     await leave_pending(system, url)
@@ -126,6 +130,7 @@ async def test_another_sink_starts_beside_one_that_was_removed(system, url):
     assert await run(system, url, Mails()) == [2, 3]
 
 
+@pytest.mark.long_cases("sqlite-has*", "postgresql-caught up", "postgresql-runs too", "postgresql-is repeated")
 @pytest.mark.thorough
 @pytest.mark.parametrize("former", ["caught up", "runs too", "is repeated", "has a dead letter"])
 async def test_only_a_sink_with_work_that_this_process_leaves_is_reported(system, url, former):
@@ -147,6 +152,7 @@ async def test_only_a_sink_with_work_that_this_process_leaves_is_reported(system
     assert is_reported == (former == "has a dead letter")
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.thorough
 async def test_two_services_may_give_one_name_to_sinks_of_other_events(system, url, other_url):
     class Namesake(AtLeastOnce, name="mails"):

@@ -133,6 +133,7 @@ async def test_each_kind_of_query_leaves_the_stand_in_although_the_view_stays(sy
         assert await totals() == [6] * len(queries)
 
 
+@pytest.mark.long_cases("sqlite-added column", "postgresql-first version")
 @pytest.mark.parametrize("earlier", [None, edited(1)], ids=["first version", "added column"])
 async def test_a_query_raises_while_no_version_can_answer_it(system, url, building, earlier):
     if earlier is not None:
@@ -162,6 +163,7 @@ async def test_a_small_table_can_be_read_at_once(system, url, monkeypatch):
         assert await scalar(tables.engine, total_of(tables.table(table))) == 3
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_rollback_does_not_read_its_outdated_rows(system, url, building):
     old = edited(1)
     await run(system, url, old)
@@ -187,6 +189,7 @@ async def test_a_complete_table_stays_readable_through_a_pause_and_a_restart(sys
             assert await scalar(tables.engine, total_of(tables.table(table))) == 3
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_queries_stop_before_a_rebuild_empties_the_table(system, url, building, monkeypatch):
     table = edited(1)
     rebuild = admin.rebuild
@@ -212,6 +215,7 @@ async def test_queries_stop_before_a_rebuild_empties_the_table(system, url, buil
         assert await scalar(tables.engine, kept) == 3
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_a_version_with_more_dead_letters_is_not_read(system, url):
     await run(system, url, edited(1))
     faulty = edited(0)
@@ -222,6 +226,7 @@ async def test_a_version_with_more_dead_letters_is_not_read(system, url):
         assert await ask(tables, "SELECT sum(total) FROM totals") == [(3,)]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_the_tables_of_a_projection_are_guarded_too(system, url, building):
     class Lines(Projection):
         lines = sa.Table("line", sa.MetaData(), sa.Column("total", sa.Integer))
@@ -283,6 +288,7 @@ async def test_a_node_without_shards_is_ready_while_the_shown_version_stands_in(
             assert await scalar(tables.engine, total_of(tables.table(new))) == 1
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.slow
 async def test_a_node_that_defers_its_shards_builds_its_table(tmp_path, url):
     """Under ``actorkit node``, the application's start-up waits for readiness, and the shards wait for the start-up."""
