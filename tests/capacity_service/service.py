@@ -5,6 +5,7 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
@@ -152,14 +153,19 @@ def check(method: str, path: str, reply: Reply, content_type: str) -> None:
         assert reply.problem in ("not-found", "method-not-allowed", "unauthenticated", "forbidden")
         return
     response = operation["responses"][str(reply.status)]
-    schema = response["content"][content_type]["schema"]
-    jsonschema_rs.validator_for({**schema, "components": DOCUMENT["components"]}).validate(reply.body)
+    _validator(json.dumps(response["content"][content_type]["schema"])).validate(reply.body)
     for name, header in response.get("headers", {}).items():
         if name not in reply.headers and not header["required"]:
             continue
         value = reply.headers[name]
         is_number = header["schema"]["type"] == "integer"
-        jsonschema_rs.validator_for(header["schema"]).validate(int(value) if is_number else value)
+        _validator(json.dumps(header["schema"])).validate(int(value) if is_number else value)
+
+
+@cache
+def _validator(schema: str) -> jsonschema_rs.Validator:
+    """Compiling a schema takes longer than a request."""
+    return jsonschema_rs.validator_for({**json.loads(schema), "components": DOCUMENT["components"]})
 
 
 def _fits(template: str, path: str) -> bool:

@@ -84,18 +84,18 @@ async def test_a_pool_may_shrink_below_what_is_reserved(service: Client) -> None
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("pool_id", ["a", "...", "a" * 128, "A.b_c:d-e", "-", ".a"])
-async def test_ids_of_pools(service: Client, pool_id: str) -> None:
-    await service.pool(pool_id)
-    assert (await service.get(f"/rpc/pools/{pool_id}")).body["pool_id"] == pool_id
-    reservation_id = (await service.reserve(pool_id)).body["reservation_id"]
-    assert (await service.get(f"/rpc/reservations/{reservation_id}")).body["pool_id"] == pool_id
+async def test_ids_of_pools(service: Client) -> None:
+    for pool_id in ["a", "...", "a" * 128, "A.b_c:d-e", "-", ".a"]:
+        await service.pool(pool_id)
+        assert (await service.get(f"/rpc/pools/{pool_id}")).body["pool_id"] == pool_id
+        reservation_id = (await service.reserve(pool_id)).body["reservation_id"]
+        assert (await service.get(f"/rpc/reservations/{reservation_id}")).body["pool_id"] == pool_id
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("pool_id", [".", "..", "%2E", "a" * 129, "a~b", "a%20b", "a%2Fb", "%C3%A9", "%FF", "a%0A"])
-async def test_what_is_no_id_of_a_pool(service: Client, pool_id: str) -> None:
-    assert (await service.get(f"/rpc/pools/{pool_id}")).problem == "invalid-request"
+async def test_what_is_no_id_of_a_pool(service: Client) -> None:
+    for pool_id in [".", "..", "%2E", "a" * 129, "a~b", "a%20b", "a%2Fb", "%C3%A9", "%FF", "a%0A"]:
+        assert (await service.get(f"/rpc/pools/{pool_id}")).problem == "invalid-request", pool_id
 
 
 # ----------------------------------------------------------------------------------------------------------- reserve
@@ -245,9 +245,8 @@ async def test_the_past_by_time(service: Client) -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("query", "problem"),
-    [
+async def test_what_past_there_is_not(service: Client) -> None:
+    queries = [
         ("at_version=0", "pool-not-found"),
         ("at_version=2", "invalid-request"),
         ("at_version=999999999999999999", "invalid-request"),
@@ -264,11 +263,10 @@ async def test_the_past_by_time(service: Client) -> None:
         ("at_time=2026-01-01T00:00:00%2B24:00", "invalid-request"),
         ("at_time=2026-02-30T00:00:00Z", "invalid-request"),
         ("at_time=2026-01-01T00:00:00.1234567891Z", "invalid-request"),
-    ],
-)
-async def test_what_past_there_is_not(service: Client, query: str, problem: str) -> None:
+    ]
     await service.pool("p", 3)
-    assert (await service.get(f"/rpc/pools/p?{query}")).problem == problem
+    for query, problem in queries:
+        assert (await service.get(f"/rpc/pools/p?{query}")).problem == problem, query
 
 
 async def test_a_version_that_no_pool_can_have_is_said_to_be_too_large(service: Client) -> None:
@@ -330,9 +328,8 @@ async def test_availability_reports_any_age_as_a_whole_number(
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("filters", "found"),
-    [
+async def test_filters(service: Client) -> None:
+    searches = [
         ({}, ["a", "b", "c"]),
         ({"pool_ids": ["c", "x", "a", "a"]}, ["a", "c"]),
         ({"pool_ids": []}, []),
@@ -347,13 +344,12 @@ async def test_availability_reports_any_age_as_a_whole_number(
         ({"min_remaining": 2}, ["b", "c"]),
         ({"min_remaining": 2, "labels": {"kind": "dock"}}, ["b"]),
         ({"min_remaining": 10**9}, []),
-    ],
-)
-async def test_filters(service: Client, filters: dict[str, Any], found: list[str]) -> None:
+    ]
     await service.pool("b", 2, region="south", labels={"kind": "dock", "size": "l"})
     await service.pool("a", 1, region="north", starts_at=START, ends_at=END, labels={"kind": "dock"})
     await service.pool("c", 3)
-    assert await service.pool_ids(**filters) == found
+    for filters, found in searches:
+        assert await service.pool_ids(**filters) == found, filters
 
 
 async def test_the_limit(service: Client) -> None:

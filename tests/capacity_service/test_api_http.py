@@ -25,9 +25,8 @@ CALLS = ("pools", "reserve", "release", "availability")
 
 
 @pytest.mark.parametrize("call", CALLS)
-@pytest.mark.parametrize(
-    ("body", "headers", "problem"),
-    [
+async def test_bodies(service: Client, call: str) -> None:
+    requests = [
         (b"{}" + b" " * 65_535, JSON, "request-too-large"),
         (b"", JSON, "invalid-request"),
         (b"[]", JSON, "invalid-request"),
@@ -35,10 +34,10 @@ CALLS = ("pools", "reserve", "release", "availability")
         (b'{"\xff":1}', JSON, "invalid-request"),
         (b"{}", {"Content-Type": "text/plain"}, "unsupported-media-type"),
         (b"{}", {"Content-Type": "application/octet-stream"}, "unsupported-media-type"),
-    ],
-)
-async def test_bodies(service: Client, call: str, body: bytes, headers: dict[str, str], problem: str) -> None:
-    assert (await service.request("POST", f"/rpc/{call}", data=body, headers=headers)).problem == problem
+    ]
+    for body, headers, problem in requests:
+        reply = await service.request("POST", f"/rpc/{call}", data=body, headers=headers)
+        assert reply.problem == problem, (body[:20], headers)
 
 
 @pytest.mark.verifies("P13")

@@ -67,9 +67,8 @@ async def test_an_unknown_slot_leaves_the_key_free(service):
     assert (await stay(service, "ann", "thu", key="k")).problem == "idempotency-key-reused"
 
 
-@pytest.mark.parametrize(
-    ("call", "body"),
-    [
+async def test_a_request_that_mixes_the_kinds_or_breaks_a_limit_changes_nothing(service):
+    requests = [
         ("reserve", {"pool_id": "h"}),
         ("reserve", {"pool_id": "h", "slots": []}),
         ("reserve", {"pool_id": "h", "slots": None}),
@@ -87,16 +86,15 @@ async def test_an_unknown_slot_leaves_the_key_free(service):
         ("pools", {"pool_id": "h", "slots": {str(n): 1 for n in range(997)}}),
         ("pools", {"pool_id": "new", "capacity": 1, "slots": {"mon": 1}}),
         ("availability", {"slots": ["mon", "mon"]}),
-    ],
-)
-async def test_a_request_that_mixes_the_kinds_or_breaks_a_limit_changes_nothing(service, call, body):
+    ]
     await hotel(service)
     await service.pool()
     await service.reserve(reservation_id="a")
     last = await stay(service, "a", "mon")
-    assert (await service.post(call, body)).problem == "invalid-request"
-    pools = (await service.post("availability", {}, token=last.token)).body["pools"]
-    assert [pool["version"] for pool in pools] == [2, 2]
+    for call, body in requests:
+        assert (await service.post(call, body)).problem == "invalid-request", (call, body)
+        pools = (await service.post("availability", {}, token=last.token)).body["pools"]
+        assert [pool["version"] for pool in pools] == [2, 2], (call, body)
 
 
 async def test_a_repeated_id_gets_the_first_answer_even_after_a_change(service):
