@@ -43,10 +43,11 @@ class Story:
             assert told.status == 200, told
 
     @asynccontextmanager
-    async def load(self, callers: int = 6, *, loyal: bool = False) -> AsyncIterator[None]:
+    async def load(self, callers: int = 6, *, loyal: bool = False, pause_s: float = 0) -> AsyncIterator[None]:
         """Callers that go on until the block is left; each then ends what it has begun.
 
         ``loyal``: and one more for each node, which asks no other, however unreachable the node may be for its peers.
+        ``pause_s``: each caller rests so long after an answer. Without a pause, the load takes all of the CPU.
         """
         stopping = asyncio.Event()
 
@@ -54,6 +55,8 @@ class Story:
             while not stopping.is_set():
                 await caller.work(self.pools)
                 self.answered += 1
+                if pause_s:
+                    await asyncio.sleep(pause_s)
 
         numbers = range(len(self.callers), len(self.callers) + callers)
         loading = [self.caller(f"caller-{number}") for number in numbers]

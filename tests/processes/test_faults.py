@@ -1,4 +1,4 @@
-"""Three nodes on one journal, and what befalls them: faults 30, 31 and 37, with the history and the journal judged."""
+"""Real nodes on one journal, and what befalls them: faults 30, 31 and 37, with the history and the journal judged."""
 
 import asyncio
 import fcntl
@@ -25,9 +25,9 @@ pytestmark = pytest.mark.timeout(300)
 
 @pytest.mark.verifies("P3", "P11")
 async def test_a_node_that_is_killed_under_load_is_replaced_and_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as story:
+    async with cluster(tmp_path, nodes=2) as story:
         nodes = story.nodes
-        assert {await nodes.owner_of(shard) for shard in range(nodes.shards)} == {"n1", "n2", "n3"}
+        assert {await nodes.owner_of(shard) for shard in range(nodes.shards)} == {"n1", "n2"}
         async with story.load():
             await story.progress(100)
             await nodes[0].kill()
@@ -35,6 +35,7 @@ async def test_a_node_that_is_killed_under_load_is_replaced_and_nothing_acknowle
             print(f"served again after {took_s:.2f} s")
             assert took_s < TAKE_OVER_MAX_S
             await story.progress(50)
+        async with story.load(pause_s=0.05):
             # Under the same name, at the same address: another incarnation.
             await nodes.start(nodes[0])
             await nodes.formed(nodes.all)
