@@ -7,7 +7,7 @@ import re
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +18,8 @@ import pytest
 from click.testing import CliRunner
 
 from actorkit.cli.main import main
+from examples.capacity_service.entity import Pool
+from examples.capacity_service.process import command_line
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.processes import PROJECT, spawn
 from tests.operations.notes import ask
@@ -53,6 +55,28 @@ async def run(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None) 
             process.kill()
     assert process.returncode is not None
     return Ended(process.returncode, out.decode(), err.decode())
+
+
+type RunHere = Callable[..., Ended]
+
+
+@pytest.fixture
+def run_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> RunHere:
+    """Like ``run``, but in this process. For commands that end before a node starts."""
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith("ACTORKIT_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setattr("actorkit.logs.configure", lambda **_: None)
+    monkeypatch.setattr("actorkit.cli.node.run", lambda _: pytest.fail("a node starts"))
+    monkeypatch.setattr("atexit.register", lambda *_: None)
+    monkeypatch.setattr(Pool, "settings", Pool.settings)  # The command sets it.
+
+    def run_here(*arguments: str) -> Ended:
+        status = command_line.main(arguments)
+        printed = capsys.readouterr()
+        return Ended(status, printed.out, printed.err)
+
+    return run_here
 
 
 def databases(directory: Path) -> list[Path]:
@@ -127,21 +151,16 @@ async def test_the_command_line_wins_then_the_environment_then_the_file(tmp_path
     assert [file.name for file in databases(tmp_path)] == ["c.db"]
 
 
-async def test_a_relative_journal_lies_in_the_working_directory(tmp_path: Path) -> None:
-    async with node("--http", "127.0.0.1:0", cwd=tmp_path) as running:
-        assert (await running.post("pools", {"pool_id": "p", "capacity": 1}))[0] == 200
-        await running.stop()
-    assert (tmp_path / "capacity.db").exists()
-
-
-async def test_who_operates_it_has_an_address_of_their_own(tmp_path: Path) -> None:
+async def test_operators_have_their_own_address_and_the_journal_lies_in_the_working_directory(tmp_path: Path) -> None:
     operations = f"127.0.0.1:{free_port()}"
     async with node("--http", "127.0.0.1:0", "--operations", operations, cwd=tmp_path) as running:
         for path in ("/health/live", "/health/ready", "/metrics"):
             async with running.session.get(f"http://{operations}{path}") as response:
                 assert response.status in ((200, 503) if path == "/health/ready" else (200,))
         assert (await ask(operations, "/cluster/members")).status == 401
+        assert (await running.post("pools", {"pool_id": "p", "capacity": 1}))[0] == 200
         assert (await running.stop()).status == 0
+    assert (tmp_path / "capacity.db").exists()
 
 
 @pytest.mark.heavy
@@ -156,23 +175,31 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------------- failing to start
 
 
-@pytest.mark.heavy_except("*-192.0.2.1:8080", "*-journal URL", "*-broken.toml")
+def with_http(arguments: list[str]) -> list[str]:
+    if "--http" in arguments:
+        return arguments
+    return ["--http", "127.0.0.1:0", *arguments]
+
+
+def check_refusal(ended: Ended, says: str) -> None:
+    assert ended.status != 0
+    assert ended.out == ""
+    assert ended.error_line.startswith("capacity_service: ")
+    assert says in ended.error_line
+
+
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
         (["--http", "nonsense"], "--http"),
         (["--http", "127.0.0.1:99999"], "--http"),
-        (["--http", "192.0.2.1:8080", "--http-access", "proxy"], "192.0.2.1:8080"),
         (["--remoting", "x"], "--listen"),
-        (["--operations", "192.0.2.1:9180"], "192.0.2.1:9180"),
-        (["--remoting", "192.0.2.1:9080"], "192.0.2.1:9080"),
         (["--shards", "0"], "shards"),
         (["--shards", "many"], "whole number"),
         (["--journal", "nonsense"], "--journal"),
         (["--journal", "postgresql://[::1/x"], "journal URL"),
         (["--journal", "postgresql://127.0.0.1:x/x"], "127.0.0.1:x"),
         (["--journal", "postgresql://127.0.0.1:99999/x"], "127.0.0.1:99999"),
-        (["--journal", "sqlite:////nowhere/at/all.db"], "/nowhere/at/all.db"),
         (["--http-tokens", "missing.txt"], "missing.txt"),
         (["--http-tokens", "empty.txt"], "empty.txt"),
         (["--config", "missing.toml"], "missing.toml"),
@@ -190,7 +217,9 @@ async def test_names_differ_by_default(tmp_path: Path) -> None:
         (["argument"], "argument"),
     ],
 )
-async def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arguments: list[str], says: str) -> None:
+def test_a_wrong_option_is_named_in_one_line(
+    tmp_path: Path, run_here: RunHere, arguments: list[str], says: str
+) -> None:
     (tmp_path / "empty.txt").write_text("# no token\n")
     (tmp_path / "broken.toml").write_text("name =\n")
     (tmp_path / "unknown.toml").write_text('colour = "red"\n')
@@ -199,13 +228,24 @@ async def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arg
     (tmp_path / "number.toml").write_text("http_tokens = 5\n")
     (tmp_path / "half.toml").write_text("shards = 2.5\n")
     (tmp_path / "nan.toml").write_text("leave_delay_s = nan\n")
-    base = [] if "--http" in arguments else ["--http", "127.0.0.1:0"]
-    ended = await run("node", *base, *arguments, cwd=tmp_path)
-    assert ended.status != 0
-    assert ended.out == ""
-    line = ended.error_line
-    assert line.startswith("capacity_service: ")
-    assert says in line
+    ended = run_here("node", *with_http(arguments))
+    check_refusal(ended, says)
+    assert not databases(tmp_path)
+
+
+@pytest.mark.heavy_except("*-192.0.2.1:8080")
+@pytest.mark.parametrize(
+    ("arguments", "says"),
+    [
+        (["--http", "192.0.2.1:8080", "--http-access", "proxy"], "192.0.2.1:8080"),
+        (["--operations", "192.0.2.1:9180"], "192.0.2.1:9180"),
+        (["--remoting", "192.0.2.1:9080"], "192.0.2.1:9080"),
+        (["--journal", "sqlite:////nowhere/at/all.db"], "/nowhere/at/all.db"),
+    ],
+)
+async def test_a_node_that_cannot_start_says_why_in_one_line(tmp_path: Path, arguments: list[str], says: str) -> None:
+    ended = await run("node", *with_http(arguments), cwd=tmp_path)
+    check_refusal(ended, says)
     assert not databases(tmp_path) or "--journal" not in arguments
 
 
@@ -250,18 +290,17 @@ async def test_a_file_that_is_no_journal(tmp_path: Path) -> None:
     assert "c.db" in line
 
 
-@pytest.mark.heavy_cases("arguments[12]")
 @pytest.mark.parametrize(
     "arguments", [["nonsense"], ["cluster", "--nodes", "0"], ["cluster", "--nodes", "3", "--base-http", "65534"]]
 )
-async def test_what_there_is_not(tmp_path: Path, arguments: list[str]) -> None:
-    ended = await run(*arguments, cwd=tmp_path)
+def test_what_there_is_not(run_here: RunHere, arguments: list[str]) -> None:
+    ended = run_here(*arguments)
     assert ended.status != 0
     assert len(ended.err.splitlines()) == 1
 
 
-async def test_help(tmp_path: Path) -> None:
-    ended = await run("node", "--help", cwd=tmp_path)
+def test_help(run_here: RunHere) -> None:
+    ended = run_here("node", "--help")
     assert ended.status == 0
     for option in ("name", "http", "remoting", "operations", "journal", "shards", "http-tokens", "config"):
         assert f"--{option}" in ended.out

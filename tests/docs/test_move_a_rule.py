@@ -54,6 +54,18 @@ with shop.sessions.begin() as session:
     move.move_in(session, "tea")
     os.kill(os.getpid(), 9)
 """
+IN_AN_OUTER_TRANSACTION = """
+import shop
+
+engine = shop.sessions.kw["bind"]
+for order, units, end in (("failed", 5, "rollback"), ("committed", 3, "commit")):
+    with engine.connect() as request:
+        request.begin()
+        shop.sessions.configure(bind=request, join_transaction_mode="create_savepoint")
+        assert shop.buy(order, "tea", units) == "pending"
+        assert shop.stock_of("tea") == 100_000
+        getattr(request, end)()
+"""
 STOCKS = "import json, shop; print(json.dumps({each: shop.stock_of(each) for each in ('tea', 'jam')}))"
 
 
@@ -130,9 +142,12 @@ def shop(new_shop):
 
 
 @pytest.mark.timeout(600)
-def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_backup(shop, new_shop):
+def test_orders_and_stock_agree_after_an_outer_rollback_a_kill_between_the_commits_and_a_restore(shop, new_shop):
     node = shop.start_node()
     shop.shell(MOVE_IN)
+    shop.run("python", "-c", IN_AN_OUTER_TRANSACTION)
+    block_until(lambda: not shop.count("pending"))
+    assert shop.db.execute("SELECT id, state FROM orders").fetchall() == [("committed", "confirmed")]
     node.kill()
     assert shop.start("python", "-c", DIES_AFTER_ITS_COMMIT).wait(PATIENCE_S) == -signal.SIGKILL
 
@@ -141,7 +156,7 @@ def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_back
         node = shop.start_node()
         waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND starts_with(query, %s)"
         block_until(lambda: shop.value(waits, "UPDATE orders"))
-        assert json.loads(shop.run("python", "-c", STOCKS))["tea"] == OPENING["tea"] - 3
+        assert json.loads(shop.run("python", "-c", STOCKS))["tea"] == OPENING["tea"] - 6
         assert shop.count("pending") == 1
         shop.shell(DUMP)
         node.kill()
@@ -151,7 +166,7 @@ def test_orders_and_stock_agree_after_a_kill_between_the_commits_and_in_its_back
     restored.shell(RESTORE)
     for each in (shop, restored):
         each.start_node()
-        assert each.check()["tea"] == OPENING["tea"] - 3
+        assert each.check()["tea"] == OPENING["tea"] - 6
 
 
 @pytest.mark.heavy
@@ -209,18 +224,6 @@ def test_products_move_in_and_back_under_traffic_with_a_kill_and_a_backup(shop, 
     assert restored.check() == stocks
 
 
-IN_AN_OUTER_TRANSACTION = """
-import shop
-
-engine = shop.sessions.kw["bind"]
-for order, units, end in (("failed", 5, "rollback"), ("o-1", 3, "commit")):
-    with engine.connect() as request:
-        request.begin()
-        shop.sessions.configure(bind=request, join_transaction_mode="create_savepoint")
-        assert shop.buy(order, "tea", units) == "pending"
-        assert shop.stock_of("tea") == 100_000
-        getattr(request, end)()
-"""
 CANCELS_AT_EACH_STEP = """
 import pytest, shop, stock
 from actorkit import Rejected, step_hook
@@ -280,13 +283,6 @@ def test_no_row(deliver):
         deliver()
     assert client(tea.left()) == 10
 """
-
-
-def test_an_order_takes_stock_only_if_its_outer_transaction_commits(shop):
-    shop.start_node()
-    shop.shell(MOVE_IN)
-    shop.run("python", "-c", IN_AN_OUTER_TRANSACTION)
-    assert shop.check()["tea"] == OPENING["tea"] - 3
 
 
 def test_a_cancelled_run_ends_and_leaves_order_and_stock_in_agreement(shop, tmp_path):

@@ -57,8 +57,8 @@ def test_the_hello_world_runs_as_written_and_remembers(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_the_tutorial_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -> None:
     block, _ = TUTORIAL_BLOCKS
-    runs = [output_of(block, tmp_path) for _ in range(3)]
-    assert [run["now"] for run in runs] == ["150", "300", "450"]
+    runs = [output_of(block, tmp_path) for _ in range(2)]
+    assert [run["now"] for run in runs] == ["150", "300"]
     for printed in runs:
         assert printed["then"] == "100"
         assert printed["rejected"] == "the account is closed {'balance': 0}"

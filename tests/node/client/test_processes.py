@@ -113,18 +113,20 @@ def test_celery_prefork_counts_exactly_although_tasks_arrive_twice(site, redis_u
     site.environment["REDIS_URL"] = redis_url
     quiet = ["--without-mingle", "--without-gossip", "--without-heartbeat"]
     with site.running("-m", "celery", "-A", "worker", "worker", "--pool=prefork", "--concurrency=2", *quiet) as worker:
-        replies = site.output("""
+        *replies, left = site.output("""
 import tasks, worker
+from stock import Product, client
 for _ in range(2):
     results = [tasks.take.apply_async(["tea"], task_id=f"t{number}") for number in range(8)]
     for result in results:
         print(result.get(60))
         result.forget()
+print(client(client.get(Product, "tea").left()))
 """)
     assert worker.returncode == 0
     assert replies[:8] == replies[8:]
     assert sorted(map(int, replies[:8])) == list(range(992, 1000))
-    assert site.left() == 992
+    assert left == "992"
 
 
 @pytest.mark.heavy
