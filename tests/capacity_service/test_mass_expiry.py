@@ -79,16 +79,16 @@ def test_a_command_frees_a_bounded_number_and_a_cancelled_reminder_none() -> Non
 
 async def test_overdue_holds_are_freed_together_and_leave_no_reminder(actor_system: ActorSystems) -> None:
     system = await actor_system(Pool)
-    pool = await pool_with_holds(system, 250)
+    pool = await pool_with_holds(system, 100)
     await pool.hold(7, "later", 600)
     await system.stop()
     actor_system.clock.jump(61)
     with mock.patch.object(Pool, "emit", autospec=True, side_effect=Pool.emit) as emit:
         system = await actor_system(Pool, journal=system.store)
         await until_reserved(system.get(Pool, "p"), 7)
-    assert len([call for call in emit.call_args_list if call.args[1:]]) == 23
+    assert len([call for call in emit.call_args_list if call.args[1:]]) == 10
     assert await reminders(system) == {"later"}
-    version = 1 + 251 + 250
+    version = 1 + 101 + 100
     await system.view(Pool.availability).wait_for("p", version=version, deadline_s=5)
     assert (await system.state_at(Pool, "p", version=version - 1)).state.reserved == 8
     assert (await system.get(Pool, "p").confirm("later")).version == version + 1

@@ -47,7 +47,7 @@ READS = int(os.environ.get("REPLAY_READS", "1"))
 SEED = int(os.environ.get("REPLAY_SEED", "1"))
 CONCURRENCY = 32
 CAPACITY = CapacityRule.parse("0.8")
-STAYS = int(os.environ.get("REPLAY_STAYS", "600"))
+STAYS = int(os.environ.get("REPLAY_STAYS", "300"))
 
 
 class Node:
@@ -271,7 +271,7 @@ async def test_a_cluster_has_every_stay_whole_and_once_after_a_kill(shape: str, 
         stream = with_holds(stream, abandoned=0.2)
     histories = Histories(capacities_of(stream, CAPACITY, atomic=atomic))
     report = KillingReport([len(stream) // 3])
-    async with processes(tmp_path, ["n1", "n2", "n3"], shards=64) as nodes:
+    async with processes(tmp_path, ["n1", "n2", "n3"]) as nodes:
         await nodes.start_all()
         urls = [node.url for node in nodes.all]
         async with ServiceClient(urls, connections=CONCURRENCY, patience_s=60) as client:

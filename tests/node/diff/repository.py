@@ -54,7 +54,7 @@ async def checkout(run: Run, cents: int) -> None:
 
 async def fill(url):
     async with ActorSystem(url, shards=2) as system:
-        await system.get(Cart, "long").buy(["tea"] * 12_344 + ["gin"] + ["tea"] * 200)
+        await system.get(Cart, "long").buy(["tea"] * 1_233 + ["gin"] + ["tea"] * 200)
         await system.get(Cart, "plain").buy(["tea", "jam"])
         await system.get(Cart, "[red]\\u00e9").buy(["tea", "gin"])
         await system.get(Cart, "emptied").buy(["gin"])

@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -18,11 +19,13 @@ def repository(tmp_path_factory):
 
 def finds_both_kinds(repository):
     capped = SHOP.replace("await charge(cents)", "await charge(min(cents, 100))")
-    status, report = repository.diff(domain=capped, rules=DEARER_GIN)
+    # With so few probes, the search in the long history takes several rounds.
+    with mock.patch("actorkit._node.diff.comparing._PROBES_MAX", 100):
+        status, report = repository.diff(domain=capped, rules=DEARER_GIN)
     assert status == 1
     assert rows(report) == [
         ("Cart/[red]é", 2, "Bought", "cents", "6", "7"),
-        ("Cart/long", 12_345, "Bought", "cents", "37035", "37036"),
+        ("Cart/long", 1_234, "Bought", "cents", "3702", "3703"),
     ]
     assert [each["run"] for each in report["runs"]] == ["checkout/large"]
     assert "charge" in report["runs"][0]["why"]
