@@ -22,4 +22,4 @@ async def test_it_is_replayed_from_its_last_deletion(url, cold, small_segments, 
         replay.changed(module.Changed(n))
     async with ActorSystem(url, settings=settings) as system:
         await system.get(module.Holder, "a").look()
-    assert portrait(module.LIVE, []) == portrait(replay, [])
+    assert portrait(module.LIVE, {}) == portrait(replay, {})

@@ -27,9 +27,12 @@ def test_protocol_logic_calls_nothing_impure() -> None:
         for file in files:
             if file.parent.name in ("erasure", "user_code"):  # .importlinter exempts them too
                 continue
+            text = file.read_text()
+            if not any(f"{name}(" in text for name in IMPURE_CALLS):
+                continue
             found += [
                 f"{file.relative_to(PROJECT)}:{node.lineno} calls {ast.unparse(node.func)}"
-                for node in ast.walk(ast.parse(file.read_text()))
+                for node in ast.walk(ast.parse(text))
                 if isinstance(node, ast.Call) and ast.unparse(node.func) in IMPURE_CALLS and file.stem != "__main__"
             ]
     assert found == []

@@ -15,10 +15,17 @@ MAY_PROBE = {"_node/assembly.py", "journal/store.py"}
 
 STORE = re.compile(r"(store|journal)$")
 STORE_CLASS = re.compile(r"\b(\w*Store|\w*Journal|Inbox|Standby|LocalFile|ArchiveReader)\b")
+CANDIDATE = re.compile(
+    rf"""\.parts\b|heartbeat\(\s*["']|(getattr|hasattr|vars)\([\s\S]{{0,200}}?(store|journal)\s*[,)]"""
+    rf"|(isinstance|issubclass)\([\s\S]{{0,400}}?{STORE_CLASS.pattern}"
+)
+"""Only a file with such a text is parsed. Parsing all files would take seconds."""
 
 
 def probes(source: str) -> Iterator[str]:
     """Yield the expressions that inspect a store, bypass its overrides, or list members by a nameless heartbeat."""
+    if not CANDIDATE.search(source):
+        return
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Attribute) and node.attr == "parts" and STORE.search(ast.unparse(node.value)):
             yield ast.unparse(node)

@@ -219,8 +219,8 @@ def portrait(value, seen):
         return repr(value)
     if not isinstance(value, tuple | frozenset):
         if id(value) in seen:
-            return f"object {seen.index(id(value))}"
-        seen.append(id(value))
+            return f"object {seen[id(value)]}"
+        seen[id(value)] = len(seen)
     if isinstance(value, dict):
         parts = [*value.items()]
     elif isinstance(value, set | frozenset):

@@ -62,7 +62,7 @@ async def follow(nodes, module, steps, rng, snapshot_every=2):
             replay.changed(module.Changed(n))
         await until(lambda system=system: system.snapshots.is_idle)
         await system.get(module.Holder, "a").look()
-        assert portrait(module.LIVE, []) == portrait(replay, []), steps[: number + 1]
+        assert portrait(module.LIVE, {}) == portrait(replay, {}), steps[: number + 1]
     return journal.inner
 
 

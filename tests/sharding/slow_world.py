@@ -10,6 +10,7 @@ from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from actorkit.testing.simulation.store import StoreSettings
+from tests.support.watching import never_watching
 
 COMMAND_S = 0.01
 PEAK = 1 / COMMAND_S
@@ -84,7 +85,8 @@ def run(story, *, nodes=1, settings=SystemSettings(), partitions=1, more_entitie
         await asyncio.sleep(3)
         return await story(world)
 
-    result = world.run(main)
+    with never_watching():
+        result = world.run(main)
     assert world.findings() == []
     return result
 

@@ -24,7 +24,7 @@ from actorkit.testing.clusters import SimulatedClient
 from actorkit.testing.simulation import CATALOGUE, Fault, FaultPlan, World
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.trial import Trial
-from actorkit.transactions import convoy_participant
+from actorkit.transactions import convoy_participant, verifying
 from actorkit.transactions.convoy import ConvoyMember
 from actorkit.transactions.hops import Fate
 from actorkit.transactions.promises import PromiseKeeper, all_promised
@@ -216,6 +216,8 @@ class Baskets(Bank):
             patch.object(convoy_participant, "fates_of", decided),
             # The checkers need the earlier states of the tills.
             patch.object(StateSweeper, "_first_s", _NEVER_S),
+            # Each check of the journal goes through its whole tables, which are made for millions of transactions.
+            patch.object(verifying, "_SUMS", 1 << 14),
         ):
             super().run()
 

@@ -18,6 +18,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from actorkit.testing.simulation.node import Node
 from actorkit.testing.simulation.randomness import stream
+from tests.support.watching import never_watching
 
 __all__ = ["Attempt", "Sale", "peak_rate"]
 
@@ -143,7 +144,8 @@ class Sale:
                 await story()
                 arrivals.cancel()
 
-        self.world.run(main)
+        with never_watching():
+            self.world.run(main)
 
     @property
     def now_s(self) -> float:

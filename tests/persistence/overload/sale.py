@@ -26,6 +26,7 @@ from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 from actorkit.testing.simulation.trace import WorldTrace
 from tests.support.entity_classes import module_of
+from tests.support.watching import never_watching
 
 # Virtual CPU time. A refused request costs the first two.
 PARSE_S = 0.0010
@@ -231,7 +232,7 @@ class Sale:
             await self.until(lambda: not self.open, SILENT_S)
             return report
 
-        with self._costs():
+        with self._costs(), never_watching():
             return self.world.run(main)()
 
     def _costs(self):
