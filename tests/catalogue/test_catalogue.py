@@ -12,6 +12,7 @@ fresh     edited   empty
 ========= ======== ==========================
 
 All that happens twice: with the programs as they are written, and as ``respelling.py`` writes them in today's Python.
+The second round belongs to the release check.
 """
 
 import fcntl
@@ -75,7 +76,7 @@ def run_stages(folder: Path, spelling: str) -> Reports:
     return reports
 
 
-@pytest.fixture(scope="module", params=["older", "newer"])
+@pytest.fixture(scope="module", params=["older", pytest.param("newer", marks=pytest.mark.heavy)])
 def reports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Reports:
     """xdist sets up a module's fixture in each worker that gets one of its tests, so the workers share a file."""
     shared = tmp_path_factory.getbasetemp()

@@ -5,8 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.cluster.village import Village, now
+from tests.support.tiers import slow_after
 
-SEEDS = range(10)
+SEEDS = slow_after(4, range(10), long_after=4)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

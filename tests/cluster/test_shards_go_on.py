@@ -9,7 +9,7 @@ from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.node import Node
 from tests.cluster.worlds import SHARDS, Tally, cut, formed, run_until
 
-SEEDS = range(1, 6)
+SEEDS = [1, 4, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3, 5))]
 
 
 def serving(world: World, *names: str) -> bool:

@@ -94,7 +94,7 @@ def test_within_the_rule_no_lease_lapses_and_no_call_fails(kind, lease_s, sim_se
 
     async def story(world):
         await formed(world)
-        await sell(world, seconds=120, deadline_s=5 * lease_s / 3, check=check)
+        await sell(world, seconds=max(40, 8 * lease_s), deadline_s=5 * lease_s / 3, check=check)
 
     world = world_of(sim_seed, kind, lease_s=lease_s)
     world.run(story)

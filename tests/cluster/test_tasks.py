@@ -468,7 +468,7 @@ async def test_a_node_that_cannot_join_does_not_hold_a_task_up(simulated_cluster
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("number", slow_after(1, range(12), long_after=4))
+@pytest.mark.parametrize("number", slow_after(1, range(12), long_after=2))
 def test_after_random_faults_one_copy_runs_and_no_fence_has_fallen(number, sim_seed):
     clusters = SimulatedClusters(sim_seed * 100 + number)
     watch = Watch()

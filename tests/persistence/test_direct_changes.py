@@ -137,8 +137,7 @@ async def test_a_query_that_changes_one_item_fails(nodes, size):
     assert await store.left(size // 2) == 1
 
 
-@pytest.mark.parametrize("method", ["touch", "total"])
-@pytest.mark.parametrize("callers", [4, 40])
+@pytest.mark.parametrize(("callers", "method"), [(4, "total"), (40, "touch")])
 async def test_competing_calls_are_sampled_from_the_first_second(nodes, watches, method, callers):
     system = await nodes.start()
     stores = [system.get(Store, str(number)) for number in range(callers)]

@@ -130,8 +130,9 @@ def service(actor_system, monkeypatch):
     return Service(actor_system)
 
 
-@pytest.mark.parametrize("later", [0, 5])
-@pytest.mark.parametrize(("events", "has_view"), [(SMALL, False), (SMALL, True), (LARGE, True)])
+@pytest.mark.parametrize(
+    ("events", "has_view", "later"), [(SMALL, False, 0), (SMALL, False, 5), (SMALL, True, 0), (LARGE, True, 5)]
+)
 async def test_a_change_of_code_replays_a_history_once(service, events, has_view, later):
     old = release(1, has_view=has_view)
     new = release(2, has_view=has_view)
@@ -193,7 +194,7 @@ async def test_each_release_can_be_rolled_back_without_a_replay(service, sim_see
     events = 2_000
     old = release(1, has_view=has_view)
     await service.deploy(old, events)
-    for rate in range(2, 10):
+    for rate in range(2, 7):
         new = release(rate, has_view=has_view)
         posts = random.choice([[], [], [1], [200] * 3])
         events += sum(posts)

@@ -76,6 +76,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.long_cases("*-[134]")
 @pytest.mark.verifies("an I/O error in a write or sync")
 @pytest.mark.parametrize("n", range(6))
 @pytest.mark.parametrize("fault", FAULTS)

@@ -378,7 +378,7 @@ async def play(systems, monkeypatch):
     assert seen["stored"] > 0
 
 
-@pytest.mark.parametrize("seed", slow_after(3, range(40), long_after=6))
+@pytest.mark.parametrize("seed", slow_after(3, range(40), long_after=3))
 def test_a_kept_state_equals_a_replay(seed, monkeypatch):
     systems = ActorSystems(seed)
     systems.run(play(systems, monkeypatch))

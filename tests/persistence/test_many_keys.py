@@ -109,7 +109,7 @@ async def test_a_limit_on_keys_is_exact_under_concurrent_calls_and_after_a_resta
 
 @pytest.mark.verifies("P3")
 @pytest.mark.randomized
-@pytest.mark.heavy_except("?")
+@pytest.mark.long_cases("[4-9]", "??")
 @pytest.mark.parametrize("case", range(25))
 async def test_keys_agree_with_a_dictionary_whatever_the_timing(nodes, case):
     """Calls of one sender are handled in order, so a dictionary says what each must return."""

@@ -73,7 +73,7 @@ def use_small_slices(monkeypatch):
 
 
 @pytest.mark.verifies("P7")
-@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.parametrize("is_large", [False, pytest.param(True, marks=pytest.mark.thorough)])
 async def test_ordinary_states_have_snapshots(nodes, draw, monkeypatch, is_large):
     if is_large:
         use_small_slices(monkeypatch)
@@ -105,8 +105,7 @@ async def test_any_other_state_is_replayed_and_its_field_is_named(nodes, draw, n
 
 @pytest.mark.thorough
 @pytest.mark.verifies("P7")
-@pytest.mark.heavy_cases("[6-9]", "1[01]")
-@pytest.mark.parametrize("number", slow_after(12, range(200), long_after=12))
+@pytest.mark.parametrize("number", slow_after(4, range(200), long_after=4))
 async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, sim_seed, number):
     rng = random.Random(f"{sim_seed}/{number}")
     names = rng.sample(list(PLAIN), 3) + rng.sample(list(NOT_PLAIN), rng.randrange(2))

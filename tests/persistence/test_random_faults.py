@@ -58,7 +58,7 @@ class Model:
 
 
 @pytest.mark.verifies("P3", "an I/O error in a write or sync")
-@pytest.mark.heavy_except("?-*")
+@pytest.mark.long_cases("[4-9]-*", "??*-*")
 @pytest.mark.parametrize("keyed", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_whatever_fails_nothing_acknowledged_is_lost_and_nothing_acts_twice(

@@ -106,7 +106,7 @@ class Wallet(PersistentActor[Purse, Moved | Kept], name="random.wallet"):
 
 
 @pytest.mark.verifies("P14")
-@pytest.mark.heavy_except("?")
+@pytest.mark.long_cases("[4-9]", "??*")
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_whatever_fails_every_message_and_reminder_acts_once_and_in_order(nodes: Nodes, seed: int) -> None:
     print(f"seed {seed}")

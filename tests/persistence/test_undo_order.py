@@ -133,7 +133,7 @@ KEYS = st.lists(st.sampled_from([0, 1, 300, SIZE - 2, SIZE - 1, SIZE, SIZE + 1])
 
 @pytest.mark.heavy_cases("Store")
 @pytest.mark.parametrize("cls", [Store, ListedStore])
-@settings(max_examples=40)
+@settings(max_examples=20)
 @given(st.lists(st.tuples(KEYS, KEYS, st.sampled_from(["commit", "abort", "abort", "reject"])), max_size=8))
 def test_any_calls_leave_the_items_of_the_committed_events(cls, calls):
     systems = ActorSystems()

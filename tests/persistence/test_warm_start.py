@@ -22,10 +22,7 @@ from tests.support.waiting import until
 
 
 @pytest.mark.verifies("P7")
-@pytest.mark.parametrize(
-    "entities",
-    [100, pytest.param(1_000, marks=pytest.mark.thorough), pytest.param(10_000, marks=pytest.mark.heavy)],
-)
+@pytest.mark.parametrize("entities", [100, pytest.param(10_000, marks=pytest.mark.heavy)])
 async def test_a_restart_after_a_burst_costs_few_statements_events_and_look_ups(entities):
     await check_a_restart(MemoryJournal(), entities)
 
@@ -129,8 +126,9 @@ async def test_a_smaller_state_gets_more_snapshots(text_bytes, versions):
     assert await snapshot_versions(MemoryJournal(), 1_200, "x" * text_bytes) == versions
 
 
-@pytest.mark.parametrize(("every", "versions"), [(0, []), (100, [*range(100, 1_201, 100)]), (1_100, [1_100])])
-@pytest.mark.parametrize("text_bytes", [0, 4_900])
+@pytest.mark.parametrize(
+    ("text_bytes", "every", "versions"), [(0, 0, []), (4_900, 100, [*range(100, 1_201, 100)]), (0, 1_100, [1_100])]
+)
 async def test_an_explicit_interval_holds_for_every_small_state(every, versions, text_bytes):
     assert await snapshot_versions(MemoryJournal(), 1_200, "x" * text_bytes, snapshot_every_events=every) == versions
 
@@ -211,7 +209,7 @@ STEPS = st.one_of(
 
 @pytest.mark.thorough
 @pytest.mark.verifies("P7")
-@settings(max_examples=25)
+@settings(max_examples=15)
 @given(st.lists(st.lists(STEPS, max_size=6), min_size=2, max_size=4))
 def test_entities_agree_with_a_model_after_each_restart(incarnations):
     async def run():

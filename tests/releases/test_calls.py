@@ -132,10 +132,10 @@ async def mixed(simulated_cluster, old, new):
     ("change", "names"),
     [
         ("reply", r"Account.read.*Money.balance.*Money.cents"),
-        ("argument", r"Account.pay.*Note.text.*Note.body"),
-        ("parameter", r"Account.pay.*note.*memo"),
-        ("rejection", r"Short.*lacking.*missing"),
-        ("upcaster", r"Paid.*@downcasts"),
+        pytest.param("argument", r"Account.pay.*Note.text.*Note.body", marks=pytest.mark.thorough),
+        pytest.param("parameter", r"Account.pay.*note.*memo", marks=pytest.mark.thorough),
+        pytest.param("rejection", r"Short.*lacking.*missing", marks=pytest.mark.thorough),
+        pytest.param("upcaster", r"Paid.*@downcasts", marks=pytest.mark.thorough),
     ],
 )
 async def test_an_incompatible_release_does_not_start_beside_the_old_one(simulated_cluster, old, new, names):

@@ -342,7 +342,7 @@ async def test_joins_and_leaves_fail_no_call_and_lose_no_state(start, seed):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", slow_after(2, range(12), long_after=3))
+@pytest.mark.parametrize("seed", slow_after(2, range(12), long_after=2))
 async def test_under_faults_a_call_runs_at_most_once_and_its_error_is_true(start, seed):
     cluster = await start()
     load = Load(cluster, seed)

@@ -213,6 +213,7 @@ async def test_queries_and_commands_of_one_sender_keep_their_order_over_a_take_o
     assert await asyncio.gather(*calls) == [11, 111, 111, 112]
 
 
+@pytest.mark.long_cases("2", "3")
 @pytest.mark.thorough
 @pytest.mark.verifies("P1")
 @pytest.mark.parametrize("seed", range(4))

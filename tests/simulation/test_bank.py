@@ -37,6 +37,7 @@ def test_transactions_are_strictly_serializable_under_each_kind_of_fault(kinds: 
     assert_nothing_found(BANK.run(flurry(sim_seed, kinds)))
 
 
+@pytest.mark.long_cases("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(2))
 def test_no_transaction_fails_or_stalls_while_a_node_leaves_and_joins(number: int, sim_seed: int) -> None:

@@ -40,7 +40,7 @@ def test_convoys_are_strictly_serializable_under_each_kind_of_fault(number: int,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", slow_after(0, range(len(GROUPS)), long_after=4))
+@pytest.mark.parametrize("number", slow_after(0, range(len(GROUPS)), long_after=2))
 def test_checkouts_and_steps_in_convoys_are_strictly_serializable_under_faults(number: int, sim_seed: int) -> None:
     trial = rush_hour(sim_seed + number, GROUPS[number])
     load = replace(trial.settings, accounts=2, waves=2, rush=3, checkouts=6, repriced=0.2, rushed_runs=9)
@@ -51,7 +51,7 @@ def test_checkouts_and_steps_in_convoys_are_strictly_serializable_under_faults(n
     assert situations["step, stored"]
 
 
-@pytest.mark.parametrize("number", slow_after(0, range(60), long_after=3))
+@pytest.mark.parametrize("number", slow_after(0, range(60), long_after=1))
 def test_no_basket_fails_or_stalls_while_a_node_leaves_and_joins(number: int, sim_seed: int) -> None:
     assert checked(CALM_BASKETS.trial(sim_seed + number), CALM_BASKETS).counted("convoys")
 

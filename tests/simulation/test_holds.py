@@ -39,8 +39,7 @@ def test_a_shop_with_slots_follows_its_model_under_faults(offset, sim_seed):
 
 
 @pytest.mark.verifies("P14", "P24")
-@pytest.mark.heavy_cases("2")
-@pytest.mark.parametrize("offset", slow_after(0, range(200), long_after=3))
+@pytest.mark.parametrize("offset", slow_after(0, range(200), long_after=1))
 def test_the_shop_follows_its_model_under_faults(offset, sim_seed):
     _, findings = run_shop(sim_seed + offset, has_faults=True)
     assert not findings, "\n".join(findings)

@@ -31,9 +31,8 @@ def assert_nothing_found(workload: str, seed: int) -> None:
     assert not found, "\n".join([*map(str, found), f"repeat with: {simulation.repeat(seed)}"])
 
 
-@pytest.mark.heavy_cases("capacity-1")
 @pytest.mark.verifies("P14", "P15", "P24")
-@pytest.mark.parametrize("number", slow_after(1, range(4), long_after=2))
+@pytest.mark.parametrize("number", slow_after(1, range(4), long_after=1))
 @pytest.mark.parametrize("workload", SIMULATIONS)
 def test_nothing_is_found_while_partitions_fail(workload: str, number: int, sim_seed: int) -> None:
     assert_nothing_found(workload, sim_seed + number)

@@ -56,7 +56,6 @@ def test_fresh_seeds_find_nothing(number: int, sim_seed: int) -> None:
     assert_nothing_found(range(first, first + SEEDS_EACH))
 
 
-@pytest.mark.heavy_cases("calls-of-an-earlier-tenure")
 @pytest.mark.parametrize("path", slow_after(3, REGRESSIONS), ids=lambda path: path.stem)
 def test_what_was_found_once_is_not_found_again(path: Path) -> None:
     case = Case.decode(path.read_bytes(), Load)

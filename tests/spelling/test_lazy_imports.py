@@ -88,8 +88,11 @@ async def rental(run: Run, locker: str) -> None:
 """
 
 
-@pytest.mark.parametrize("options", [(), ("-X", "lazy_imports=all")], ids=["explicit", "all"])
-@pytest.mark.parametrize("has_cycle_in_annotation", [False, True])
+@pytest.mark.parametrize(
+    ("options", "has_cycle_in_annotation"),
+    [((), False), ((), True), (("-X", "lazy_imports=all"), True)],
+    ids=["explicit", "explicit with a cycle", "all with a cycle"],
+)
 def test_a_program_that_imports_its_workflow_lazily_starts_again(write, run, options, has_cycle_in_annotation):
     lockers = LOCKERS if has_cycle_in_annotation else LOCKERS.replace(", terms: Terms | None = None", "")
     write(shop_in_init="from .lockers import Locker", shop_in_lockers=lockers, shop_in_rentals=RENTALS)

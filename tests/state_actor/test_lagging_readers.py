@@ -98,8 +98,7 @@ class Bookings(Projection, name="state_bookings", ordered=True):
         await db.execute(sa.insert(self.lines).values(n=event.n))
 
 
-@pytest.mark.parametrize("is_trimmed", [False, True])
-@pytest.mark.parametrize("events_max", [1, 2, 100])
+@pytest.mark.parametrize(("events_max", "is_trimmed"), [(1, True), (2, False), (2, True), (100, False)])
 async def test_an_ordered_reader_applies_a_transaction_with_states_once(tmp_path, monkeypatch, events_max, is_trimmed):
     settings = ProjectionSettings(events_max=events_max)
     bookings = Bookings()

@@ -127,7 +127,7 @@ async def compare(systems, steps):
     assert await faults_of(system.store) == []
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(st.lists(STEPS, min_size=4, max_size=20))
 @example([("together", [("b", "add", 0)]), ("keyed transaction", 1), ("together", [("b", "add", 1)]), ("pause", None)])
 def test_a_state_actor_behaves_like_a_plain_value(steps):

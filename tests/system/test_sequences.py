@@ -310,6 +310,8 @@ def test_every_operation_is_in_a_sequence() -> None:
 @pytest.mark.heavy_cases(
     "a lost run*",
     "a restore completes*",
+    "a convoy's events*",
+    "a reader sees whole tables*",
     "a key filter*",
     "a request that*",
     "a held run*",

@@ -141,7 +141,7 @@ async def test_a_simulated_client_is_told_that_a_call_with_an_unreadable_reply_h
 
 
 @pytest.mark.thorough
-@pytest.mark.heavy_cases("2", "3")
+@pytest.mark.long_cases("1", "2", "3")
 @pytest.mark.parametrize("sim_seed", range(4), indirect=True)
 async def test_both_kinds_keep_their_promises_in_a_swarm_of_faults(simulated_cluster, sim_seed):
     cluster = await simulated_cluster(Tank, Valve, nodes=3, swarm_s=20.0)

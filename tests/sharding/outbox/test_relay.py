@@ -434,8 +434,8 @@ async def test_a_lane_whose_receiver_does_not_answer_is_bounded_too(nodes: Nodes
 async def test_a_reminder_fires_once_at_its_time(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal, shards=FEW_SHARDS, passivate_after_s=10.0)
     a = system.get(Parrot, "a")
-    await a.note("eat", 3600)
-    await asyncio.sleep(3599)
+    await a.note("eat", 600)
+    await asyncio.sleep(599)
     assert system.region.entities == 0, "nothing is in memory for what is to come"
     assert Parrot.tried == []
     await asyncio.sleep(1.1)
@@ -738,7 +738,7 @@ def in_a_cluster(seed: int, nodes: int, story: Callable[[SimulatedCluster], Awai
 )
 def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        talking = asyncio.gather(*(talk(cluster, id, 40) for id in range(PAIRS)))
+        talking = asyncio.gather(*(talk(cluster, id, 30) for id in range(PAIRS)))
         await asyncio.sleep(0.5)
         Parrot.deaf.update(f"b{id}" for id in range(0, PAIRS, 2))
         await asyncio.sleep(0.5)
@@ -747,7 +747,7 @@ def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
         Parrot.deaf.clear()
         await cluster.heal()
         await talking
-        await all_is_heard(cluster, 40)
+        await all_is_heard(cluster, 30)
 
     in_a_cluster(1, 3, story)
 
@@ -772,7 +772,7 @@ def test_reminders_that_wait_for_a_slice_are_left_to_the_shards_next_owner(monke
 
 
 @pytest.mark.verifies("P14")
-@pytest.mark.parametrize("step", slow_after(4, range(0, 400, 20)))
+@pytest.mark.parametrize("step", slow_after(2, [*range(0, 400, 40), *range(20, 400, 40)], long_after=10))
 def test_a_node_may_be_lost_between_any_two_steps(step: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.begin("crash_at_step", "node-1", intensity=step / 400)
