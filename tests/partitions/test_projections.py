@@ -157,7 +157,7 @@ async def test_a_batch_is_full_whichever_partitions_the_node_has(actor_system, s
     assert sum(page.last.position - page.after.position for page in pages) == 10
 
 
-@pytest.mark.parametrize("seed", slow_after(2, range(10)))
+@pytest.mark.parametrize("seed", slow_after(2, range(10), long_after=4))
 async def test_the_merge_keeps_causes_first_and_transactions_whole(actor_system, monkeypatch, seed):
     """Every call to a partition takes a random time, so no reading of the heads is one moment."""
     chance, forward = random.Random(seed), Database._forward

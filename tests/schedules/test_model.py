@@ -146,7 +146,7 @@ async def under_faults(clusters):
 
 
 @pytest.mark.verifies("P19")
-@pytest.mark.parametrize("seed", slow_after(0, range(100), long_after=3))
+@pytest.mark.parametrize("seed", slow_after(0, range(100), long_after=2))
 def test_each_tick_starts_one_run_under_generated_faults(seed, sim_seed):
     clusters = SimulatedClusters(1000 * sim_seed + seed)
     clusters.run(under_faults(clusters))
