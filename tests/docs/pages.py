@@ -9,6 +9,8 @@ from pathlib import Path
 PROJECT = Path(__file__).parents[2]
 DOCS = PROJECT / "docs"
 RUN = "<!-- run -->"
+QUICK_PYTHONPATH = f"{PROJECT}{os.pathsep}{PROJECT / 'tests/support/quick_exit'}"
+"""For a program whose exit is not under test."""
 
 _BLOCK = re.compile(rf"^(?P<run>{RUN}\n+)?```(?P<language>\w+)\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL)
 _OUTPUT = re.compile(r"\n+```text\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -40,7 +42,7 @@ def _save(block: str, directory: Path) -> None:
 def shell(script: str, directory: Path) -> str:
     """Runs a script with this environment's ``python``, ``pytest`` and ``actorkit``, and returns its output."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("ACTORKIT_", "PYTEST_"))}
-    environment["PYTHONPATH"] = str(PROJECT)
+    environment["PYTHONPATH"] = QUICK_PYTHONPATH
     environment["PYTEST_ADDOPTS"] = "-p no:schemathesis"  # No page uses this plugin, which takes a second to load.
     environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     command = ["sh", "-euc", script]

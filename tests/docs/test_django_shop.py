@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from tests.cli.processes import environment
-from tests.docs.pages import save_files
+from tests.docs.pages import QUICK_PYTHONPATH, save_files
 from tests.support.waiting import PATIENCE_S, block_until
 
 pytestmark = pytest.mark.slow
@@ -40,6 +40,7 @@ class Project:
         self.url = postgres.url.replace("/postgres?", f"/{name}?")
         self.variables = environment() | {"ACTORKIT_JOURNAL": self.url, "SHOP_DATABASE": json.dumps(database)}
         self.variables["DJANGO_SETTINGS_MODULE"] = "settings"
+        self.variables["PYTHONPATH"] = QUICK_PYTHONPATH
         self._directory = directory
         self._ends = ends
 

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from tests.cli.processes import environment
-from tests.docs.pages import PROJECT, blocks, save_files
+from tests.docs.pages import PROJECT, QUICK_PYTHONPATH, blocks, save_files
 from tests.support.waiting import PATIENCE_S, block_until
 
 pytestmark = pytest.mark.slow
@@ -81,6 +81,7 @@ class Shop:
         self._ends = ends
         path = os.pathsep.join([str(Path(sys.executable).parent), str(postgres.programs), os.environ["PATH"]])
         self._variables = environment() | {"ACTORKIT_JOURNAL": self.url, "HOME": str(directory), "PATH": path}
+        self._variables["PYTHONPATH"] = QUICK_PYTHONPATH
 
     def start(self, *command, **options):
         process = subprocess.Popen(command, cwd=self._directory, env=self._variables, text=True, **options)

@@ -1,6 +1,7 @@
 """A bare import is fast, because the runtime and its slow libraries load with the first ``ActorSystem``."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import actorkit
 from actorkit import PostgresSettings, RemotingSettings, SqliteSettings, SystemSettings
 from actorkit._util.extras import EXTRAS, missing_package
 from actorkit.cli.main import COMMANDS, main
+from tests.docs.pages import QUICK_PYTHONPATH
 
 PROJECT = Path(__file__).parents[2]
 SLOW = {"aiohttp", "aiosqlite", "asyncpg", "jinja2", "prometheus_client", "pycrdt", "rich", "sqlalchemy", "structlog"}
@@ -167,7 +169,9 @@ print(json.dumps(sorted(sys.modules)))
 
 
 def modules_printed_by(program, directory, *arguments):
-    output = subprocess.check_output([sys.executable, "-c", program, *arguments], cwd=directory, text=True)
+    command = [sys.executable, "-c", program, *arguments]
+    environment = os.environ | {"PYTHONPATH": QUICK_PYTHONPATH}
+    output = subprocess.check_output(command, cwd=directory, env=environment, text=True)
     return set(json.loads(output.splitlines()[-1]))
 
 

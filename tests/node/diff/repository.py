@@ -9,7 +9,7 @@ from contextlib import chdir
 from click.testing import CliRunner
 
 from actorkit.cli.main import main
-from tests.docs.pages import PROJECT
+from tests.docs.pages import QUICK_PYTHONPATH
 
 SHOP = """
 import asyncio
@@ -81,7 +81,7 @@ class Repository:
         self.git("add", ".")
         self.git("commit", "-qm", "first")
         fill = f"import asyncio, shop.domain; asyncio.run(shop.domain.fill({url!r}))"
-        environment = {**os.environ, "PYTHONPATH": f"{PROJECT}{os.pathsep}{root / 'src'}"}
+        environment = {**os.environ, "PYTHONPATH": f"{QUICK_PYTHONPATH}{os.pathsep}{root / 'src'}"}
         subprocess.run([sys.executable, "-B", "-c", fill], cwd=root, env=environment, check=True, timeout=100)
 
     def git(self, *arguments):
