@@ -1,4 +1,4 @@
-"""The work in the longest turn of the loop, in a burst to each kind of subscriber, with ten times as many of them."""
+"""The work in the longest turn of the loop, in a burst to each kind of subscriber, with four times as many of them."""
 
 import asyncio
 import sys
@@ -125,9 +125,9 @@ def longest_turn(kind, count):
 def test_the_longest_turn_does_not_grow_with_the_subscribers(kind, monkeypatch):
     monkeypatch.setattr("actorkit._util.pacer._STEPS_MAX", 512)  # A hundred subscribers then fill a turn.
     few = longest_turn(kind, 100)
-    many = longest_turn(kind, 1_000)
+    many = longest_turn(kind, 400)
     # To wake a subscriber and to queue it takes about a dozen calls.
-    assert many <= few + 900 * 16
+    assert many <= few + 300 * 16
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,8 @@ async def turn(system, keys, callers):
     await asyncio.gather(*(caller() for _ in range(callers)))
 
 
-async def costs_after_a_restart(systems, old_keys, callers):
+async def costs_after_restarts(systems, old_keys):
+    """The costs for each number of callers. They share the old keys, which take long to store."""
     costs = Counter()
     journal = counting_journal(costs)
     system = await systems(Turnstile, journal=journal)
@@ -42,22 +43,27 @@ async def costs_after_a_restart(systems, old_keys, callers):
     await turn(system, range(old_keys), 500)
     await system.stop()
     await asyncio.sleep(3 * 86_400)
-    system = await systems(Turnstile, journal=journal)
-    await system.get(Turnstile, "a").balance()
-    costs.clear()
-    with counted_calls() as calls:
-        await turn(system, range(old_keys, old_keys + NEW_KEYS), callers)
-        await asyncio.sleep(1)
-    costs["calls"] = calls.total()
-    costs["filter bytes"] = system.region.services.memory.keys_bytes
-    return costs
+    measured = []
+    for callers in (10, 100):
+        system = await systems(Turnstile, journal=journal)
+        await system.get(Turnstile, "a").balance()
+        costs.clear()
+        first = old_keys + len(measured) * NEW_KEYS
+        with counted_calls() as calls:
+            await turn(system, range(first, first + NEW_KEYS), callers)
+            await asyncio.sleep(1)
+        costs["calls"] = calls.total()
+        costs["filter bytes"] = system.region.services.memory.keys_bytes
+        measured.append(costs.copy())
+        await system.stop()
+    return measured
 
 
-@pytest.mark.parametrize("callers", [10, 100])
-def test_new_keys_after_a_restart(callers):
+def test_new_keys_after_a_restart():
     costs = []
     for old_keys in (OLD_KEYS, 10 * OLD_KEYS):
         systems = ActorSystems()
-        costs.append(systems.run(costs_after_a_restart(systems, old_keys, callers)))
-    assert costs[0]["read_fingerprints"] > 0
-    assert_no_growth(*costs, "calls", "find_keys", "read_fingerprints", "filter bytes")
+        costs.append(systems.run(costs_after_restarts(systems, old_keys)))
+    for small, large in zip(*costs, strict=True):
+        assert small["read_fingerprints"] > 0
+        assert_no_growth(small, large, "calls", "find_keys", "read_fingerprints", "filter bytes")

@@ -199,6 +199,7 @@ async def test_an_event_that_fails_for_one_child_changes_none_until_it_is_retrie
         await is_soon(tables, UNITS, [("a", "egg", 2), ("a", "tea", 2), ("b", "tea", 7)])
 
 
+@pytest.mark.thorough
 async def test_a_bad_key_is_a_dead_letter_that_says_why(system, url):
     bad = {"is None": None, "is 7, not a str": 7, "over 1000 bytes": "é" * 501, "NUL": "a\0b"}
     for why, sku in bad.items():
@@ -306,6 +307,7 @@ async def test_other_keys_get_a_new_version(system, url, tables):
     assert await run(system, url, tables[1], SHOWN) == [(2,)]
 
 
+@pytest.mark.thorough
 @pytest.mark.long_cases("postgresql")
 async def test_a_table_that_was_resumed_while_no_process_ran_starts_with_its_own_keys_only(system, url):
     table = with_keys(a="id", b="child")

@@ -55,6 +55,7 @@ def test_table_rows_shows_deletions(table_rows):
     assert table_rows.given(History, Put(3), Other(0), Put(2), id="a") == [History(box="a", version=3, units=2)]
 
 
+@pytest.mark.long_cases("sqlite-100", "postgresql-1")
 @pytest.mark.parametrize("events_max", [1, 100])
 async def test_a_deleted_row_is_gone_and_a_later_event_begins_anew(url, events_max):
     async with ActorSystem("memory://") as system:

@@ -108,6 +108,7 @@ async def test_a_rebuild_keeps_the_rows_of_removed_events(one, url):
     assert await run(one.system, url, Sums, ROWS) == []
 
 
+@pytest.mark.long_cases("Sums-False-*", "reader1-True-*")
 @on_sqlite
 @pytest.mark.parametrize("has_notes", [True, False])
 @pytest.mark.parametrize("reader", [Sums, Mails()])

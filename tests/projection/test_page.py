@@ -15,6 +15,16 @@ from tests.docs.pages import save_files, text_of
 pytestmark = pytest.mark.slow
 
 PAGE = text_of("how-to/operate-projections.md")
+RUN_EACH = """
+import sys
+from click.testing import CliRunner
+from actorkit.cli.main import main
+
+for command in sys.argv[1:]:
+    result = CliRunner().invoke(main, command.split(), catch_exceptions=False)
+    assert result.exit_code == 0, f"{command}: {result.output}"
+print(result.stdout)
+"""
 
 
 def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) -> None:
@@ -27,10 +37,8 @@ def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) ->
         assert sorted(db.execute("SELECT * FROM holdings")) == [("a100", "ann", 6), ("h100", "ann", 4)]
         assert db.execute("SELECT * FROM customer").fetchall() == [("ann", 10)]
     urls = {"ACTORKIT_DATABASE": "sqlite:///reports.db", "ACTORKIT_JOURNAL": "sqlite:///stock.db"}
-    for command in re.findall(r"^actorkit ([^#\n]*)", PAGE, re.MULTILINE):
-        actorkit = [sys.executable, "-c", "from actorkit.cli.main import main; main()", *command.split()]
-        done = subprocess.run(
-            actorkit, cwd=tmp_path, capture_output=True, text=True, timeout=60, env={**os.environ, **urls}
-        )
-        assert done.returncode == 0, done.stderr
+    commands = re.findall(r"^actorkit ([^#\n]*)", PAGE, re.MULTILINE)
+    program = [sys.executable, "-c", RUN_EACH, *commands]
+    done = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, timeout=100, env=os.environ | urls)
+    assert done.returncode == 0, done.stderr
     assert "2 entities compared, 0 rows differ" in done.stdout

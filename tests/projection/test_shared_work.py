@@ -67,6 +67,7 @@ async def work_for_one_event(system, url, declared, monkeypatch):
     return min(rounds, key=Counter.total)
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.thorough
 async def test_ten_tables_share_one_read_and_one_commit_and_add_only_the_statements_for_their_rows(
     system, url, monkeypatch

@@ -64,6 +64,7 @@ async def test_one_token_serves_the_table_and_the_view_on_both_nodes_and_after_a
         await check(one, of_one, token, few, 3)
 
 
+@pytest.mark.thorough
 async def test_a_separate_process_keeps_a_version_current_that_only_some_nodes_run(tmp_path):
     journal = f"sqlite:///{tmp_path}/pools.db"
     url = f"sqlite:///{tmp_path}/reports.db"
@@ -183,6 +184,7 @@ async def book_directly(system, ids, units):
         await system.get(Pool, id).reserve(units)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("book", [book_in_a_run, book_directly])
 async def test_a_wide_token_fails_for_its_own_dead_letter_and_for_no_older_one(tmp_path, book):
     async with (

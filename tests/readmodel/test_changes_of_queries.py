@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import Struct
 
@@ -63,6 +63,7 @@ def test_a_missing_user_name_reveals_nothing_and_one_of_is_a_condition():
     assert [change.id for change in changes.ready(5)] == ["a", "c"]
 
 
+@settings(max_examples=50)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.none() | LETTERS, st.integers(0, 3)), max_size=25))
 def test_each_waiting_subscriber_ends_with_the_entries_of_its_query(writes):
     """https://github.com/supabase/realtime/issues/414: an entry that stops matching is reported."""

@@ -104,6 +104,7 @@ def test_a_number_in_a_condition_is_read_as_the_type_of_its_field(declared, aske
     assert view.find(fee=number).entries
 
 
+@pytest.mark.long_cases("1", "2")
 @pytest.mark.usefixtures("short_slices")
 @pytest.mark.parametrize("seed", range(3))
 async def test_filters_and_awaitable_reads_agree_with_brute_force(seed):

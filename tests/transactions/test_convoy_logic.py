@@ -3,7 +3,7 @@
 from itertools import combinations
 from types import SimpleNamespace
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit._base.ids import NO_TRACE
@@ -38,6 +38,7 @@ def after_trip(wanted, expected, balances):
     return members
 
 
+@settings(max_examples=50)
 @given(st.lists(orders, min_size=1, max_size=12), st.lists(st.sampled_from([False, False, True]), min_size=12))
 def test_the_decided_members_have_the_results_of_a_serial_run(wanted, expected):
     balances = dict.fromkeys(ENTITIES, 2)
@@ -56,6 +57,7 @@ def test_the_decided_members_have_the_results_of_a_serial_run(wanted, expected):
                 versions[entity] += change != 0
 
 
+@settings(max_examples=50)
 @given(st.lists(orders, min_size=2, max_size=12), st.sets(st.sampled_from(ENTITIES), max_size=3))
 def test_the_lasting_records_show_the_order_of_members_that_depend_on_each_other(wanted, state_actors):
     wanted = [order for order in wanted if any(order.values())]

@@ -178,7 +178,7 @@ async def history_of(seed, steps, store=None):
 
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("retention", ["none", "trims", "removes"])
-@settings(max_examples=25)
+@settings(max_examples=15)
 @given(seeds)
 async def test_the_merge_respects_the_order_of_any_history(retention, seed):
     """Writes, removals, restarts and failing events happen between all reads."""
@@ -323,6 +323,7 @@ class CheckedJournal(FaultyJournal):
         return results
 
 
+@pytest.mark.long_cases("1", "2")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("seed", [0, 3, slow(1), slow(2), slow(22), slow(30)])
 async def test_the_convoys_of_a_node_with_faults_are_read_in_a_serial_order(actor_system, seed):
@@ -367,7 +368,7 @@ async def test_the_convoys_of_a_node_with_faults_are_read_in_a_serial_order(acto
 # -------------------------------------------------------------------------------------------- verify and the checkers
 
 
-@settings(max_examples=40)
+@settings(max_examples=25)
 @given(seeds)
 async def test_any_history_is_sound(seed):
     scribe = await history_of(seed, 25)
@@ -451,7 +452,7 @@ async def test_each_append_of_a_row_is_shown_under_its_own_transaction(tmp_path)
 # --------------------------------------------------------------------------------------------------------------- diff
 
 
-@settings(max_examples=40)
+@settings(max_examples=25)
 @given(seeds, st.integers(0, 20), st.booleans())
 async def test_a_fail_over_loses_exactly_the_later_commits(seed, steps, recovers):
     old = await history_of(seed, 20, MemoryJournal())

@@ -95,6 +95,7 @@ def findings(seed):
     return systems.run(play(systems))
 
 
+@pytest.mark.long_cases("3", "4", "5")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("seed", range(6))
 def test_transact_is_strictly_serializable_and_a_key_gives_one_result(seed):

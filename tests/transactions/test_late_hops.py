@@ -142,6 +142,7 @@ async def play(systems, clients=(1, 1, 2, 3)):
     return system.counters
 
 
+@pytest.mark.long_cases("1", "2")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("seed", [0, 1, 2, 4, 14, 16, 18, 24])
 def test_a_transaction_takes_effect_once_and_its_outcome_is_true(seed):
@@ -162,6 +163,7 @@ def play_convoys(seed):
     return systems.run(play(systems, clients=(6, 10)))
 
 
+@pytest.mark.long_cases("1", "2")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("seed", [0, 1, 2, 57])
 def test_a_member_of_a_convoy_takes_effect_once_and_its_outcome_is_true(seed):
