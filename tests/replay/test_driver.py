@@ -7,7 +7,7 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from datetime import date, timedelta
-from itertools import combinations
+from itertools import combinations, islice
 from typing import Any
 
 import msgspec
@@ -17,6 +17,7 @@ from click.testing import CliRunner
 
 from actorkit import RetryBudget
 from examples.capacity_service.replay import client as replay_client
+from examples.capacity_service.replay import command as replay_module
 from examples.capacity_service.replay import driver as replay_driver
 from examples.capacity_service.replay.bookings import (
     Booking,
@@ -24,6 +25,7 @@ from examples.capacity_service.replay.bookings import (
     Command,
     capacities_of,
     command_stream,
+    parse_bookings,
 )
 from examples.capacity_service.replay.client import GaveUp, ServiceClient
 from examples.capacity_service.replay.command import replay
@@ -52,6 +54,12 @@ def some_bookings() -> tuple[list[Command], Histories]:
     ]
     stream = command_stream(bookings, branches=2)
     return stream, Histories(capacities_of(stream, CapacityRule.parse("0.7")))
+
+
+@pytest.fixture
+def short_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command reads only the first bookings of its file. All of them take over a second."""
+    monkeypatch.setattr(replay_module, "parse_bookings", lambda lines: parse_bookings(islice(lines, 1_000)))
 
 
 @asynccontextmanager
@@ -208,6 +216,7 @@ async def test_a_node_that_has_gone_is_not_asked_what_is_available(gone: str) ->
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_file")
 async def test_the_command_asks_every_node_that_it_is_given() -> None:
     one, other = FakeService(), FakeService()
     # Two nodes of one service.
@@ -264,6 +273,7 @@ async def test_patience_ends(gone: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_file")
 def test_the_command_says_in_one_line_that_nobody_answers(gone: str) -> None:
     result = CliRunner().invoke(replay, ["--url", gone, "--limit", "1", "--patience", "1"])
     assert result.exit_code == 1
