@@ -124,7 +124,7 @@ async def phase_table(request: web.Request) -> web.Response:
     shown = request.query.get("phase", "running")
     if shown not in _PHASES:
         return answer({"error": "invalid-request", "detail": f"phase must be one of {', '.join(_PHASES)}"}, status=400)
-    counts = dict.fromkeys(_PHASES, 0)
+    counts: dict[str, int] = dict.fromkeys(_PHASES, 0)
     async for run in system.runs(transfer):
         counts[run.phase] += 1
         if sum(counts.values()) == _COUNTED_MAX:
