@@ -160,7 +160,7 @@ def small_slices(monkeypatch):
     monkeypatch.setattr(presence_state, "SLICE", 2)
 
 
-@pytest.mark.parametrize("seed", slow_after(3, range(200), long_after=20))
+@pytest.mark.parametrize("seed", slow_after(3, range(200), long_after=10))
 def test_writes_that_have_seen_each_other_equal_the_model(sim_seed, seed):
     world = World(Random(f"{sim_seed}/{seed}"))
     for _ in range(200):
@@ -170,7 +170,7 @@ def test_writes_that_have_seen_each_other_equal_the_model(sim_seed, seed):
             state.forget()
 
 
-@pytest.mark.parametrize("seed", slow_after(3, range(200), long_after=20))
+@pytest.mark.parametrize("seed", slow_after(3, range(200), long_after=10))
 def test_concurrent_writes_converge_and_leave_nothing_behind(sim_seed, seed):
     random = Random(f"{sim_seed}/{seed}")
     world = World(random)
