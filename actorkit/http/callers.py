@@ -43,7 +43,10 @@ async def authorize[T](check: Callable[[T], object], request: T) -> Caller:
             "with actorkit.testing.hosted()."
         )
     grant = await granted(check, request)
-    ambient.set(with_user(ambient.get(), grant.allow.recorded_user))
+    before = ambient.get()
+    trace = with_user(before, grant.allow.recorded_user)
+    if trace is not before:
+        ambient.set(trace)
     if len(visit.grants) < _GRANTS_MAX:
         visit.grants += (grant,)
     return Caller(visit, grant)

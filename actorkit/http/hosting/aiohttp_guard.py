@@ -159,8 +159,9 @@ class AiohttpGuard:
             self._visits.remove(visit)
 
     async def _note_response(self, request: web.Request, response: web.StreamResponse) -> None:
-        visit = request.get(_VISIT)
-        if visit is None:  # aiohttp may answer before any middleware.
+        try:
+            visit = request[_VISIT]
+        except KeyError:  # aiohttp may answer before any middleware.
             return
         for name, value in visit.respond(request.method, _route_of(request), response.status).items():
             response.headers.setdefault(name, value)
