@@ -159,6 +159,18 @@ def test_a_later_change_is_noticed(program, expression, change):
     assert module.Meter.text.code.has_changed()
 
 
+def test_reading_the_generated_docstring_of_a_dataclass_changes_nothing(program):
+    """An `Api` reads it for its OpenAPI document, before the node's start or after it."""
+    unread = program("Settings()")
+    identity = unread.Meter.text.identity
+    assert unread.Settings.__doc__.startswith("Settings(")
+    assert not unread.Meter.text.code.has_changed()
+
+    read_first = program("Settings()")
+    assert read_first.Settings.__doc__
+    assert read_first.Meter.text.identity == identity
+
+
 def test_another_rounding_is_another_identity(program):
     rounded = "round(Decimal('0.25'), 1)"
     with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
