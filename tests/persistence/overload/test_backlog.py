@@ -189,12 +189,14 @@ def test_a_sender_whose_clock_has_paused_is_trusted_again_within_a_second():
     assert waits_s[-1] == 0
 
 
-def test_the_wait_gets_short_although_every_channel_has_stayed_in_the_lane_of_a_gate():
+def test_the_wait_gets_short_for_a_busy_channel_that_once_waited_at_a_gate():
     waits_s = []
+    blamed = set()
     now_s = 0.0
 
     def end(begun_s, gate=None):
         waits_s.append(now_s - begun_s)
+        blamed.add(gate)
         return True
 
     backlog = Backlog(start=end, refuse=end)
@@ -205,3 +207,37 @@ def test_the_wait_gets_short_although_every_channel_has_stayed_in_the_lane_of_a_
         now_s = slot / 10
         backlog.begin_slot(now_s, 1)
     assert max(waits_s[-50:]) < 0.5
+    assert blamed == {None}, "no refusal names the database, which has had room all the time"
+
+
+def test_reads_behind_writes_at_a_closed_gate_do_not_shorten_the_wait_of_others():
+    refused = set()
+    backlog = Backlog(start=lambda _: True, refuse=lambda item, gate: refused.add((item, gate)) or True)
+    for slot in range(1_000):
+        now_s = slot / 50
+        backlog.begin_slot(now_s, 10, {"database": 0})
+        backlog.add("write", "hot", begun_s=now_s, within_s=5, gate="database")
+        backlog.add("read", "hot", begun_s=now_s, within_s=5)
+        if slot % 100 == 50:
+            for number in range(300):
+                backlog.add("other", (slot, number), begun_s=now_s, within_s=5)
+    assert refused == {("write", "database"), ("read", "database")}
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([5, 120]), st.sampled_from([None, "database"]))),
+    st.integers(1, 20),
+)
+def test_channels_that_cross_lanes_keep_their_order_and_use_the_whole_quota(items, quota):
+    started = []
+    backlog = Backlog(start=lambda item: started.append(item) or True, refuse=pytest.fail)
+    for number, (channel, within_s, gate) in enumerate(items):
+        backlog.add(number, channel, begun_s=0, within_s=within_s, gate=gate)
+    backlog.begin_slot(0.1, quota)
+    assert len(started) == min(quota, len(items))
+    backlog.begin_slot(0.2, 1)
+    ended = started + backlog.take_all()
+    assert sorted(ended) == list(range(len(items)))
+    for channel in "abc":
+        numbers = [number for number in ended if items[number][0] == channel]
+        assert numbers == sorted(numbers)
