@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from actorkit._base.ids import NodeId
 from actorkit.clock import SystemRandomness
-from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.cluster import Cluster, MembersChanged
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.cluster.tasks import ClusterTask
 from actorkit.errors import JournalUnavailable
@@ -52,20 +52,25 @@ async def store() -> Store:
     return store
 
 
-@pytest.fixture
-async def cluster(store: Store) -> AsyncIterator[Cluster]:
+def started(store: Store, name: str) -> Cluster:
     remoting: Any = SimpleNamespace(address="", register=lambda *_: None, send=lambda *_, **__: False)
     owner: Any = SimpleNamespace(confirmed=lambda: None, excluded=lambda: None)
     cluster = Cluster(
         remoting,
         store,
-        node=NodeId("a", "1"),
+        node=NodeId(name, "1"),
         clock=LoopClock(),
         randomness=SystemRandomness(),
         fatal=lambda error: None,
         settings=SETTINGS,
     )
     cluster.start(owner)
+    return cluster
+
+
+@pytest.fixture
+async def cluster(store: Store) -> AsyncIterator[Cluster]:
+    cluster = started(store, "a")
     await cluster.joined()
     store.asked.clear()
     yield cluster
@@ -106,6 +111,18 @@ async def test_one_that_was_taken_for_gone_is_no_member_until_it_has_joined_agai
     await cluster.joined()
     assert cluster.valid()
     assert cluster.owner not in ("", former)
+
+
+@pytest.mark.parametrize(("says_it_leaves", "level"), [(True, "info"), (False, "warning")])
+async def test_a_leave_that_no_heartbeat_has_shown_is_no_warning(cluster, store, says_it_leaves, level):
+    other = started(store, "b")
+    await spin_until(lambda: len(cluster.members) == 2)
+    with capture_logs() as lines:
+        if says_it_leaves:
+            cluster._notified(MembersChanged(leaver=other.myself.node))
+        await other.stop()
+        await spin_until(lambda: len(cluster.members) == 1)
+    assert [line["log_level"] for line in lines if line["event"] == "cluster.member_gone"] == [level]
 
 
 async def test_a_store_that_is_away_is_said_to_be_once(cluster: Cluster, store: Store) -> None:
