@@ -1,6 +1,6 @@
 """The version and the form of actorkit, in a module that every layer may import."""
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 
 
 def is_compiled() -> bool:
