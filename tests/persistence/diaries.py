@@ -16,6 +16,7 @@ from actorkit import (
     query,
 )
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
@@ -88,6 +89,8 @@ def node(store, entity=Diary, **persistence):
         persistence=PersistenceSettings(deadline_default_s=200, **persistence),
         sharding=ShardingSettings(shed_load=False),
         cluster=ClusterSettings(lease_s=60),
+        # Without load shedding, a burst makes a commit of 400,000 events, which times out on a busy machine.
+        writer=WriterSettings(batch_max_appends=1_000),
     )
     return ActorSystem(store, entities=[entity], settings=settings)
 

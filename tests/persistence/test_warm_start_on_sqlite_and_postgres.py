@@ -2,8 +2,6 @@
 
 import pytest
 
-from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.urls import journal_from_url
 from tests.persistence.diaries import Counting, Diary, check_a_restart, for_all, node, sequences
 from tests.support.waiting import until
@@ -22,11 +20,7 @@ def url(request, tmp_path):
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize("entities", [100, *(pytest.param(each, marks=pytest.mark.heavy) for each in (1_000, 10_000))])
 async def test_a_restart_after_a_burst_costs_few_statements_events_and_look_ups(url, entities):
-    store = journal_from_url(url)
-    if isinstance(store, SqliteJournal):
-        # One commit of this burst has 300,000 events. On a busy machine it holds the lock for over the default 5 s.
-        store = SqliteJournal(url.removeprefix("sqlite:///"), settings=SqliteSettings(busy_timeout_s=120))
-    await check_a_restart(store, entities)
+    await check_a_restart(journal_from_url(url), entities)
 
 
 class WithoutGroups(Counting):
