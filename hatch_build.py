@@ -17,6 +17,7 @@ ones. Give every new branch such a test. In a compiled module:
 - After ``if x.field is None``, mypyc assumes that no call changes the field, and raises ``TypeError`` if one has. Read
   it again through a method.
 - Give a class ``@mypyc_attr(allow_interpreted_subclasses=True)`` if a module that is not compiled derives from it.
+- An instance takes no weak reference, so it cannot be the key of a ``WeakKeyDictionary``.
 - Patches have no effect. Mark a test that needs one ``@pytest.mark.pure``.
 """
 
