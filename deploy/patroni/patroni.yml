@@ -1,4 +1,4 @@
-# Patroni 4 for an actorkit journal. The file is the same on all three servers; server.env holds what differs.
+# Patroni 5 for an actorkit journal. The file is the same on all three servers; server.env holds what differs.
 # docs/how-to/database-failover.md explains how to start it.
 scope: actorkit
 
