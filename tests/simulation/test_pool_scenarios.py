@@ -164,6 +164,22 @@ async def a_node_crashes_just_after_a_wake_up(world):
     await world.finish("plain-2", within_s=20)
 
 
+async def a_pool_forgets_that_it_has_stopped_an_attempt(world):
+    await world.start("terminate", 0)
+    await world.started("terminate.1")
+    placements = world.workers[0].placements
+    listed = list(placements.attempts)
+    await world.intervene("terminate")
+    await world.finish("terminate")
+    while not placements.unwanted:
+        await asyncio.sleep(0.001)
+    # These are the answers of a pool that has moved before the worker's confirmation has reached it.
+    for _ in range(2):
+        placements.synced(placements._round, [], listed)
+    world.messages.replay("Attach")
+    await asyncio.sleep(0.01)
+
+
 def nothing(*_):
     return ()
 
@@ -202,6 +218,7 @@ SCENARIOS = [
     *dict.fromkeys(scenario for scenario, *_ in MUTATIONS.values()),
     a_worker_cannot_reach_one_node,
     a_rewind_leaves_an_attempt_behind,
+    a_pool_forgets_that_it_has_stopped_an_attempt,
 ]
 
 
