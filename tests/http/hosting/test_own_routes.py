@@ -302,7 +302,8 @@ async def test_a_stream_and_its_connection_end_if_the_client_stops_reading(frame
     sockets = []
     monkeypatch.setattr(Host, "begin_stream", lambda *given: sockets.append(given[-1].get_extra_info("socket")))
     app = framework(bikes)
-    configure_routes(app, settings=ApiSettings(heartbeat_s=0.01, stalled_s=0.05))
+    # A shorter limit could expire during a pause of this process, while the socket still has room.
+    configure_routes(app, settings=ApiSettings(heartbeat_s=0.01, stalled_s=1))
     async with served(app, system) as node, node.http.post("/bikes/stream/endless", headers=ANN):
         await until(lambda: bikes.happened == ["closed"])
         await until(lambda: sockets[0].fileno() == -1)
