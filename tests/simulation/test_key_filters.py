@@ -24,6 +24,10 @@ def test_no_repeated_key_is_missed_while_filters_load_expire_and_overflow(block,
     assert set(did) == {"loading", "loaded", "gave up"}
 
 
+def test_a_filter_that_a_new_activation_inherits_stays_within_the_limit_of_all():
+    assert not KeyRun(177).run().findings
+
+
 @pytest.mark.mutation
 @pytest.mark.pure
 @pytest.mark.verifies("P8")
