@@ -389,7 +389,8 @@ class Bank:
 
     async def _served_again(self, clients: list[SimulatedClient], random: Random) -> None:
         """A transaction and then a snapshot of all accounts succeed before long."""
-        ends_s = self.world.loop.now_s + _SERVED_AFTER_S
+        healed_s = self.world.loop.now_s
+        ends_s = healed_s + _SERVED_AFTER_S
         for request in (
             Request("last", [_move(id, 0) for id in self._ids], "last"),
             Request("last look", [Leg(id, "look") for id in self._ids]),
@@ -399,6 +400,9 @@ class Bank:
                     await self._attempt(random.choice(clients), request, None)
                     break
                 except CallError as error:
+                    # A late append is a fault until it arrives, because the later ones of its shards wait for it.
+                    if any(each.sent_s < healed_s for store in self.world.stores for each in store._open_requests):
+                        ends_s = self.world.loop.now_s + _SERVED_AFTER_S
                     if self.world.loop.now_s > ends_s:
                         self.unfinished.append(Violation("H", "the accounts", f"they are not served again: {error}"))
                         return
