@@ -205,7 +205,7 @@ MUTATIONS = {
     "late attach": (messages_return_after_the_end, "once", Placements, "_has_ended", nothing),
     "late enter": (messages_return_after_the_end, "leak", entity.PoolEntity, "_drop", nothing),
     "repeated parts": (reports_are_repeated, "result", PooledStep, "reported", append_all_parts),
-    "old list": (an_attach_overtakes_the_reply_to_a_sync, "once", Placements, "synced", forget_all_unlisted),
+    "old list": (an_attach_overtakes_the_reply_to_a_sync, "stall", Placements, "synced", forget_all_unlisted),
     "unconfirmed stop": (a_running_step_is_cancelled, "overlap", PooledStep, "_ask", stop_without_asking),
     "one wake-up": (a_wake_up_is_lost, "stall", PoolMonitor, "due", nothing),
     "no repair": (a_node_crashes_before_it_returns_a_ticket, "leak", PoolMonitor, "_told", nothing),
