@@ -3,9 +3,4 @@
 Each key quotes the changelog's line that has the upgrade step. Its patterns match lines of the surface check.
 """
 
-INTENDED = {
-    "Only actorkit's own engines implement `Store`": [
-        r"name actorkit\.journal\.\w+:(Memory|Postgres|Sqlite)Journal\.\w+: .*",
-        r"name actorkit\.(journal\.(protocols|removal)|testing\.contract):.*",
-    ],
-}
+INTENDED = {}

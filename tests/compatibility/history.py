@@ -26,6 +26,7 @@ COMMITS = {
     "0.8.0": "f4e2c84c",
     "0.9.0": "d90a82e0",
     "0.10.0": "e2164806",
+    "0.11.0": "d0607956",
 }
 """The commit of each release."""
 PREVIOUS_RELEASE = list(COMMITS)[-1]

@@ -157,8 +157,11 @@ def record_of(version):
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["release_0_5"])
     if version == "0.9.0":
         supports = (SUPPORTED["compact_transactions"], SUPPORTED["convoys"], SUPPORTED["release_0_5"])
+    of_0_10_0 = ("compact_transactions", "convoys", "release_0_5", "release_0_10")
     if version == "0.10.0":
-        supports = tuple(SUPPORTED[each] for each in ("compact_transactions", "convoys", "release_0_5", "release_0_10"))
+        supports = tuple(SUPPORTED[each] for each in of_0_10_0)
+    if version == "0.11.0":
+        supports = tuple(SUPPORTED[each] for each in (*of_0_10_0, "keep", "release_0_11"))
     fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=supports))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))
 
