@@ -66,7 +66,7 @@ def test_pending_work_on_postgres_is_finished(tmp_path, postgres, release):
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    "release", with_previous("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")
+    "release", with_previous("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
 )
 def test_transactions_and_pending_work_on_sqlite_are_finished(tmp_path, release):
     assert "OK: " in run(release, reader_of(release), unpack_data(release, tmp_path), "sqlite")
@@ -80,7 +80,7 @@ def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.heavy_cases("0.4.0-partitions", "0.[56789].0-postgresql", "0.[56789].0-partitions", "0.10.0-partitions")
+@pytest.mark.heavy_cases("0.4.0-partitions", "0.[56789].0-postgresql", "0.[56789].0-partitions", "0.1[01].0-partitions")
 @pytest.mark.long_cases("0.3.0-postgresql", "*backup")
 @pytest.mark.parametrize(
     ("release", "source"),
@@ -107,9 +107,12 @@ def test_tables_that_another_python_has_written_are_rebuilt_with_the_same_values
         ("0.9.0", "postgresql"),
         ("0.9.0", "partitions"),
         ("0.9.0", "partitions-backup"),
-        ("0.10.0", "postgresql"),
+        pytest.param("0.10.0", "postgresql", marks=pytest.mark.old_release),
         ("0.10.0", "partitions"),
         ("0.10.0", "partitions-backup"),
+        ("0.11.0", "postgresql"),
+        ("0.11.0", "partitions"),
+        ("0.11.0", "partitions-backup"),
     ],
 )
 def test_transactions_and_pending_work_on_postgres_are_finished(tmp_path, postgres, release, source):
