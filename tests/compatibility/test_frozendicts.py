@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.catalogue.listing import PROGRAMS
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release, with_previous
 from tests.compatibility.old_programs import old, stop_old
 from tests.docs.pages import PROJECT
 
@@ -146,12 +146,9 @@ print(json.dumps(found))
 """
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return unpack_release("0.10.0", tmp_path_factory.mktemp("frozendicts") / "release")
-
-
-async def test_keys_schemas_and_open_runs_continue(released, tmp_path):
+@pytest.mark.parametrize("release", with_previous("0.10.0"))
+async def test_keys_schemas_and_open_runs_continue(release, tmp_path):
+    released = unpack_release(release, tmp_path / "released")
     url = f"sqlite:///{tmp_path}/journal.db"
     async with old(released, PROGRAM, url, "begin") as before:
         assert b"seen [2, 4, 2]" in before.said, before.said.decode()
@@ -159,7 +156,7 @@ async def test_keys_schemas_and_open_runs_continue(released, tmp_path):
     async with old(PROJECT, PROGRAM, url, "end") as after:
         assert b"seen [2, 4, 2, 2, 2, 2, 2, 2, 7, 5]" in after.said, after.said.decode()
         await stop_old(after)
-    async with old(released, PROGRAM, url, "repeat") as rolled_back:
+    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), PROGRAM, url, "repeat") as rolled_back:
         assert b"seen [2, 4, 2]" in rolled_back.said, rolled_back.said.decode()
         assert b"visits 3" in rolled_back.said, rolled_back.said.decode()
         await stop_old(rolled_back)
@@ -168,10 +165,11 @@ async def test_keys_schemas_and_open_runs_continue(released, tmp_path):
             assert b"EventMismatch" in renamed.said, renamed.said.decode()
 
 
-def test_the_older_spelling_keeps_its_schemas_digests_and_identities(released):
-    def identities(release):
-        environment = os.environ | {"PYTHONPATH": str(release), "SHOP_PORT": "1", "SHOP_HOST": "shop"}
+@pytest.mark.parametrize("release", with_previous("0.10.0"))
+def test_the_older_spelling_keeps_its_schemas_digests_and_identities(release, tmp_path):
+    def identities(tree):
+        environment = os.environ | {"PYTHONPATH": str(tree), "SHOP_PORT": "1", "SHOP_HOST": "shop"}
         command = [sys.executable, "-B", "-c", IDENTITIES, PROGRAMS.parent]
-        return json.loads(subprocess.check_output(command, cwd=release, env=environment))
+        return json.loads(subprocess.check_output(command, cwd=tree, env=environment))
 
-    assert identities(PROJECT) == identities(released)
+    assert identities(PROJECT) == identities(unpack_release(release, tmp_path))

@@ -19,7 +19,7 @@ from tests.support.loops import BoundedLoop
 
 pytestmark = pytest.mark.short_lease
 
-SUPPORTED_BY_0_9_0 = [SUPPORTED[each] for each in ("compact_transactions", "convoys", "release_0_5")]
+SUPPORTED_BY_0_10_0 = [SUPPORTED[each] for each in ("compact_transactions", "convoys", "release_0_5", "release_0_10")]
 COUNTING = """
 import asyncio, sys
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
@@ -69,12 +69,12 @@ def heartbeat_of(name, *supports, **labels):
 @pytest.mark.parametrize(
     ("url", "release"),
     [
-        ("postgres", "0.9.0"),
-        pytest.param("sqlite", "0.9.0", marks=pytest.mark.old_release),
+        ("postgres", "0.10.0"),
+        pytest.param("sqlite", "0.10.0", marks=pytest.mark.old_release),
         *(
             pytest.param(url, release, marks=pytest.mark.old_release)
             for url in ("sqlite", "postgres")
-            for release in ("0.1.1", "0.4.0", "0.8.0")
+            for release in ("0.1.1", "0.4.0", "0.8.0", "0.9.0")
         ),
     ],
     indirect=["url"],
@@ -83,16 +83,18 @@ async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(t
     released = unpack_release(release, tmp_path / release)
     async with old(released, COUNTING, url) as node:
         assert await add(node) == 1
+        async with opened(url) as store:
+            marks = await store.features()
         with pytest.raises(ConfigurationError, match=r"counting.*Stop all older"):
             await ActorSystem(url).start()
         async with opened(url) as store:
-            assert await store.features() == set()
+            assert await store.features() == marks
         assert await add(node) == 2
         await stop_old(node)
     with pytest.raises(EventMismatch):
         await ActorSystem(url).start()
     async with opened(url) as store:
-        assert await store.features() == set(), "a refused start locks no release out"
+        assert await store.features() == marks, "a refused start locks no release out"
     async with old(PROJECT, COUNTING, url) as current:
         assert await add(current) == 3
         async with old(released, COUNTING, url) as node:
@@ -107,7 +109,7 @@ async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(t
 @pytest.mark.slow
 @pytest.mark.old_release
 async def test_an_old_node_that_was_frozen_during_the_first_start_gets_no_shard_again(tmp_path, url):
-    async with old(unpack_release("0.9.0", tmp_path / "old"), OLD_NODE, url) as node:
+    async with old(unpack_release("0.10.0", tmp_path / "old"), OLD_NODE, url) as node:
         assert node.ready, node.said
         await freeze(node.pid, url)
         async with ActorSystem(url, name="new") as system:
@@ -125,13 +127,13 @@ def test_an_old_node_with_a_long_lease_counts_as_running_between_its_heartbeats(
     async def story():
         journal = MemoryJournal()
         await journal.open(4)
-        record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "60"})
+        record = heartbeat_of("0.10.0", *SUPPORTED_BY_0_10_0, **{"actorkit.fact.lease_s": "60"})
         await journal.heartbeat("old#1", record, joins=True)
         starting = asyncio.create_task(ActorSystem(journal).start())
         await asyncio.sleep(20)
         assert await journal.features() == set()
         await journal.heartbeat("old#1", record)
-        with pytest.raises(ConfigurationError, match=r"0\.9\.0"):
+        with pytest.raises(ConfigurationError, match=r"0\.10\.0"):
             await starting
 
     with asyncio.Runner(loop_factory=BoundedLoop) as runner:
@@ -143,9 +145,9 @@ async def test_the_dead_members_of_two_releases_do_not_block_the_start(tmp_path)
     """A backup that was taken during an earlier upgrade has such members."""
     url = f"sqlite:///{tmp_path}/journal.db"
     async with opened(url) as store:
-        record = heartbeat_of("0.9.0", *SUPPORTED_BY_0_9_0, **{"actorkit.fact.lease_s": "0.3"})
+        record = heartbeat_of("0.10.0", *SUPPORTED_BY_0_10_0, **{"actorkit.fact.lease_s": "0.3"})
         await store.heartbeat("old#1", record, joins=True)
         await store.heartbeat("previous#1", heartbeat_of(PREVIOUS_RELEASE, *SUPPORTED.values()), joins=True)
         async with ActorSystem(url):
-            assert "release_0_10" in await store.features()
+            assert "release_0_11" in await store.features()
             assert "old#1" not in [each.member for each in await store.list_members()]

@@ -19,4 +19,4 @@ async def test_a_pool_continues_the_run_of_an_old_node_and_then_keeps_it_out(tmp
         assert "old" not in await system.get(rolling, "new")()
     async with old(released, OLD_NODE, url) as node:
         assert not node.ready
-        assert b"release_0_10" in node.said
+        assert b"release_0_11" in node.said

@@ -35,4 +35,4 @@ async def test_steering_the_run_of_an_old_node_keeps_that_node_out(tmp_path, url
             await run.ask(Ping())
     async with old(released, OLD_NODE, url) as node:
         assert not node.ready
-        assert b"release_0_10" in node.said
+        assert b"release_0_11" in node.said

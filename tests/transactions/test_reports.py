@@ -270,4 +270,4 @@ async def test_a_first_burst_prepares_the_journal_once(actor_system):
     journal = SlowToPrepare(MemoryJournal())
     system = await actor_system(Wallet, journal=journal)
     await asyncio.gather(*(atomically(system.get(Wallet, f"w{n}").deposit(1)) for n in range(20)))
-    assert requests == ["release_0_10", "transactions"]
+    assert requests == ["release_0_11", "transactions"]

@@ -1,7 +1,7 @@
 """The service's consistency tokens: the Base64 of a checksum, a format number, and each written pool with its version.
 
 A new service should take the library's tokens, which ``configure_routes`` turns on. This one keeps its own format,
-because during a deploy a client may show a new node's token to a node of 0.10.0, which reads no other.
+because during a deploy a client may show a new node's token to a node of the previous release, which reads no other.
 
 A made-up token can only make its sender wait. A token without pools stands for every write that was answered so far.
 """

@@ -158,7 +158,7 @@ async def test_commands_around_the_first_deletion_keep_their_order(journal):
             assert await asyncio.gather(*calls) == [5, None, 1, ["b"], None]
         await until(lambda: asyncio.sleep(0, system.snapshots.is_idle))
         assert await journal.load_snapshots("retention.notebook/n") == []
-        assert await journal.features() == {"release_0_10", "deletion"}
+        assert await journal.features() == {"release_0_11", "deletion"}
 
 
 async def test_a_snapshot_that_is_being_stored_does_not_outlive_the_deletion(actor_system):
