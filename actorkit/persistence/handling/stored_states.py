@@ -30,7 +30,7 @@ def _store_state(actor: Any) -> tuple[bool, str]:
     decision = current_decision()
     decision.events.append(NewEvent(STORED_STATE_TYPE, entity_type.record.event_version, payload))
     entity.sequence += 1
-    decision.attach(StartsStream(entity.sequence, False, feature="keep"))
+    decision.attach(StartsStream(entity.sequence, False, feature="deletion"))
     return True, ""
 
 

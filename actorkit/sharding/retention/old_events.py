@@ -19,8 +19,6 @@ No event goes too early, because all of this holds for the state ``S`` that repl
 5. The removal is fenced by the epoch that the shard had before the test. So no restore and no other node came between.
 6. The first transaction of the removal makes ``S`` the stream's start (``journal/removal.py``). After a crash, replays
    begin at ``S``, and any node continues the removal.
-
-Release 0.10.0 would not know a stored state. The journal's mark ``keep`` comes first, and keeps that release out.
 """
 
 from collections import defaultdict
@@ -177,7 +175,7 @@ class StateWriter(Sweeper):
 
         With ``is_doubted``, the entity is recovered first.
         """
-        if not (await self._turn_on("keep") and await self._turn_on("deletion")):
+        if not await self._turn_on("deletion"):
             return False
         self._region.register(self._entity_type.cls)
         pid = PersistenceId.parse(stream)

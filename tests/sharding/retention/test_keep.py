@@ -49,7 +49,7 @@ async def test_an_idle_entity_loses_its_old_events_and_nothing_else(journal, clo
         assert len(await one.records()) == 5
         await one.later(2)
         assert await one.records() == [(5, STATE)]
-        assert "keep" in await one.system.store.features()
+        assert "deletion" in await one.system.store.features()
     async with station(journal, clock) as one:
         view = one.system.view(Dock.total)
         await view.caught_up()
@@ -103,7 +103,7 @@ async def test_without_keep_nothing_is_removed_and_adding_it_reaches_idle_entiti
         await one.dock.rent(1, times=3)
         await one.expire()
         assert len(await one.records()) == 3
-        assert "keep" not in await one.system.store.features()
+        assert "deletion" not in await one.system.store.features()
     async with station(url, clock) as one:
         await one.expire()
         await one.dock.rent(1)
