@@ -15,6 +15,8 @@ from actorkit.journal.memory import MemoryJournal
 from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old, opened, stop_old
 from tests.processes.freezing import freeze
+from tests.replication.kit import cli
+from tests.replication.pair import sql
 from tests.support.loops import BoundedLoop
 
 pytestmark = pytest.mark.short_lease
@@ -104,6 +106,37 @@ async def test_a_node_refuses_to_start_beside_an_old_one_and_then_locks_it_out(t
         await stop_old(current)
     async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), COUNTING, url) as node:
         assert await add(node) == 5
+
+
+@pytest.mark.slow
+@pytest.mark.old_release
+async def test_the_previous_release_works_through_the_migration_that_a_new_node_needs(tmp_path, postgres):
+    """Its role owns nothing, so it has run on the tables of 0.4.0, which lack the column of checksums."""
+    role = schema = postgres.new_schema()
+    as_owner = f"{postgres.url}&schema={schema}"
+    url = as_owner.replace("user=postgres", f"user={role}")
+    async with old(unpack_release("0.4.0", tmp_path / "first"), COUNTING, as_owner) as node:
+        assert await add(node) == 1
+        await stop_old(node)
+    await sql(
+        postgres,
+        f"CREATE ROLE {role} LOGIN",
+        f"GRANT USAGE ON SCHEMA {schema} TO {role}",
+        f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role}",
+    )
+    async with old(unpack_release(PREVIOUS_RELEASE, tmp_path / "previous"), COUNTING, url) as previous:
+        assert await add(previous) == 2
+        with pytest.raises(ConfigurationError, match=r"revision 12.*does not own.*actorkit journal upgrade"):
+            await ActorSystem(url).start()
+        assert (await cli("journal", "upgrade", as_owner)).exit_code == 0
+        assert await add(previous) == 3
+        async with old(PROJECT, COUNTING.replace('"counting"', '"new"'), url) as current:
+            assert await add(current) == 4
+            assert await add(previous) == 5
+            await stop_old(previous)
+            assert await add(current) == 6
+            await stop_old(current)
+    assert (await cli("journal", "verify", url)).exit_code == 0
 
 
 @pytest.mark.slow
