@@ -213,7 +213,7 @@ def test_a_later_row_of_the_transaction_does_not_inherit_the_context(client, pad
     block_until(lambda: client(pad.lines()) == ["ann", "nobody"])
 
 
-def test_a_send_with_a_context_runs_on_a_journal_that_awaits_its_upgrade(postgres, db):
+def test_a_send_to_a_journal_that_awaits_its_upgrade_runs_after_it(postgres, db):
     schema = postgres.new_schema()
     with Client(lambda: ActorSystem(f"{postgres.url}&schema={schema}", shards=2, operations="")) as client:
         pad = client.get(Pad, "a")
@@ -221,6 +221,8 @@ def test_a_send_with_a_context_runs_on_a_journal_that_awaits_its_upgrade(postgre
         db.execute(f"ALTER TABLE {schema}.inbox DROP COLUMN context")
         with context(user="ann"):
             client.send(pad.sign(), within=db)
+        db.commit()
+        db.execute(f"ALTER TABLE {schema}.inbox ADD COLUMN context text")
         db.commit()
         block_until(lambda: client(pad.lines()) == ["nobody"])
 
