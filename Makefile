@@ -14,11 +14,6 @@ BIN := $(VENV)/bin
 LOCK ?= requirements.lock
 # The path of uv, which installs the test environments faster than pip. Optional.
 UV ?=
-ENVIRONMENTS ?= build/environments
-# The interpreter that `make wheel` compiles for, and where it puts the wheel.
-WHEEL_PYTHON ?= $(PYTHON)
-WHEEL_DIR ?= dist
-COMPILED := $(ENVIRONMENTS)/compiled
 NODES ?= 3
 BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
@@ -41,7 +36,7 @@ SIMULATE_ARGS ?=
 MINUTES ?= 10
 SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
-LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
+LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 # The parts that install come first, so that a slow install shortens all later parts and starves none.
 LONG := test-newest test-system nemesis test-seeds
@@ -54,7 +49,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run test test-slow test-long $(LONG) coverage simulate check docs reference bench bench-release compare plots format lock clean
 .PHONY: test-heavy test-old-releases test-mutations
 .PHONY: check-source check-mypy check-pyright
-.PHONY: costs budgets wheel compiled test-compiled
+.PHONY: costs budgets
 
 help:
 	@echo 'make run        start the capacity service (NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL))'
@@ -82,32 +77,6 @@ test-old-releases: MARKERS := old_release
 test-mutations: MARKERS := mutation
 test-slow test-heavy test-old-releases test-mutations: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '$(MARKERS) and not long' $(PYTEST_ARGS)
-
-wheel:
-	@command -v $(firstword $(CC)) >/dev/null || { \
-		echo 'make wheel needs a C compiler, and $(CC) is not on the PATH. `pip install .` needs none.' >&2; exit 1; }
-	scratch=$$(mktemp -d) && trap 'rm -rf "$$scratch"' EXIT && \
-		"$(WHEEL_PYTHON)" -m venv "$$scratch" && \
-		HATCH_BUILD_HOOK_ENABLE_CUSTOM=1 "$$scratch/bin/python" -m pip wheel --disable-pip-version-check --no-deps \
-			--wheel-dir "$(WHEEL_DIR)" .
-
-# A copy of this tree with the wheel's extensions in it. The processes that tests start then run the compiled form too.
-compiled: $(COMPILED)/.ready
-$(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*.py') | $(VENV)/.ready-to-develop
-	rm -rf $(@D)
-	$(MAKE) wheel WHEEL_PYTHON=$(BIN)/python WHEEL_DIR=$(@D)
-	$(BIN)/python -m zipfile --extract $(@D)/*.whl $(@D)/tree
-	rm -r $(@D)/tree/*.dist-info $(@D)/tree/actorkit/_demo
-	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
-	@touch $@
-
-# pyproject.toml describes the markers that --marked selects.
-COMPILED_TESTS ?= --marked=compiled
-test-compiled: $(COMPILED)/.ready
-	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml requirements.lock $(COMPILED)/tree
-	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
-		-m 'not long and (not slow or even_if_slow)' \
-		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs $(COSTS_ARGS)

@@ -5,7 +5,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 # PostgreSQL is installed there too, and does not run as root.
 chmod 755 "$scratch"
-export VENV="$scratch/venv" ENVIRONMENTS="$scratch/environments"
+export VENV="$scratch/venv"
 
 # All stages of tests run even if one fails, so that one build shows every failure.
 status=0
@@ -25,8 +25,7 @@ slow_tests() {
 
 totals() {
   step "totals"
-  shopt -s nullglob
-  "$VENV/bin/python" .ci/totals.py "$scratch/stages" "${reports[@]}" "$ENVIRONMENTS"/*.xml || status=1
+  "$VENV/bin/python" .ci/totals.py "$scratch/stages" "${reports[@]}" || status=1
 }
 
 # Programs that tests run, and their Debian packages. promtool comes with prometheus.

@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [run, heavy, old-releases, mutations, compiled]
+        part: [run, heavy, old-releases, mutations]
     # ci.yml has the reasons for this container and this checkout.
     runs-on: ubuntu-latest
     container:
@@ -28,7 +28,7 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/release ${{ matrix.part }}
 
-  pure:
+  build:
     runs-on: ubuntu-latest
     timeout-minutes: 10
     steps:
@@ -38,30 +38,12 @@ jobs:
       - run: pipx run build
       - uses: actions/upload-artifact@v4
         with:
-          name: pure
-          path: dist/*
-
-  # pyproject.toml says which wheels cibuildwheel builds, and how it tests them.
-  compiled:
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest]
-    runs-on: ${{ matrix.os }}
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - run: pipx run --spec 'cibuildwheel>=4.4' cibuildwheel --output-dir dist
-      - uses: actions/upload-artifact@v4
-        with:
-          name: compiled-${{ matrix.os }}
+          name: dist
           path: dist/*
 
   draft:
     if: github.ref_type == 'tag'
-    needs: [check, pure, compiled]
+    needs: [check, build]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     permissions:
@@ -69,8 +51,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
+          name: dist
           path: dist
-          merge-multiple: true
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag --notes "See CHANGELOG.md." dist/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.environments import BUILD, ROOT, NotInstalled, compiled_python, has_compiler
+from bench.compare.environments import BUILD, ROOT, NotInstalled
 from bench.compare.measuring import Comparison
 from bench.compare.page import RESULTS, write_pages
-from bench.compare.peers import BY_NAME, PEERS, baseline_of, compiled_side, interpreter
+from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
 from bench.compare.processes import PeerFailed, kill_with_descendants, scratch
 from bench.compare.scale.clock import require_pacer
 from bench.compare.scale.measuring import measure_scale
@@ -40,8 +40,6 @@ GROUPS = {peer.group: [each.name for each in PEERS if each.group == peer.group] 
 
 
 def _install(part: str) -> None:
-    if part == SERVICE and has_compiler():
-        compiled_python()
     if part == SCALE:
         require_pacer()
     if part in (SERVICE, STANDBY, BASKETS, SCALE, REPORT, TRANSFERS):
@@ -49,8 +47,6 @@ def _install(part: str) -> None:
         return
     baseline_of(BY_NAME[part]).command()
     BY_NAME[part].command()
-    if compiled := compiled_side(BY_NAME[part]):
-        compiled.command()
 
 
 def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:

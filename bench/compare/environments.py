@@ -1,11 +1,10 @@
 """Installs the peers under ``build/compare``, each into an environment of its own.
 
 Every Python program runs on the same interpreter, conda-forge's, which is built with PGO and LTO. The environments hold
-actorkit's dependencies but never actorkit, which is imported from the working tree. Only ``compiled`` has a wheel.
+actorkit's dependencies but never actorkit, which is imported from the working tree.
 """
 
 import asyncio
-import hashlib
 import os
 import shutil
 import subprocess
@@ -79,26 +78,6 @@ def python_with(name: str, requirements: Sequence[str], version: str = PYTHON) -
 
 def has_compiler() -> bool:
     return shutil.which("cc") is not None
-
-
-def compiled_python() -> list[str | Path]:
-    """The command of an interpreter that has the compiled wheel of the working tree.
-
-    ``-I`` ignores ``PYTHONPATH``, whose actorkit would hide the wheel. A ``.pth`` file adds ``bench`` after the wheel.
-    """
-    base = _base_python(PYTHON)
-
-    def install(directory: Path) -> None:
-        python, wheels = directory / "bin" / "python", directory / "wheels"
-        _run([base, "-m", "venv", directory])
-        _run(["make", "wheel", f"WHEEL_PYTHON={python}", f"WHEEL_DIR={wheels}"])
-        _run([python, "-I", "-m", "pip", "install", *wheels.glob("actorkit-*.whl"), *actorkit_requirements()])
-        (next(directory.glob("lib/python*/site-packages")) / "bench.pth").write_text(f"{ROOT}\n")
-
-    patterns = "actorkit/**/*.py", "*.py", "pyproject.toml", "requirements.lock", "Makefile"
-    source = b"".join(file.read_bytes() for pattern in patterns for file in sorted(ROOT.glob(pattern)))
-    wanted = f"{PYTHON} {ROOT} {hashlib.sha256(source).hexdigest()}"
-    return [_once("compiled", wanted, install) / "bin" / "python", "-I"]
 
 
 def pekko_class_path() -> list[str]:

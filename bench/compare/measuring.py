@@ -1,7 +1,6 @@
 """Measures the peers, each against the actorkit program of its group."""
 
 from collections.abc import Collection
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
@@ -9,7 +8,7 @@ from statistics import median
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.peers import Peer, baseline_of, compiled_side, setups_of
+from bench.compare.peers import Peer, baseline_of, setups_of
 from bench.compare.plans import CHECKPOINT_TIMEOUT, Load, loads_of, plan_for
 from bench.compare.processes import Postgres, scratch
 from bench.compare.subject import Rounds, Subject, running
@@ -54,14 +53,13 @@ class Comparison:
         sides = dict(setups)
         if not peer.is_ours:
             sides["baseline"] = baseline_of(peer)
-        if compiled := compiled_side(peer):
-            sides["compiled"] = compiled
         with ExitStack() as stack:
             new = [side for side in sides.values() if side not in self._started]
             for side in new:
                 self._start(side, self._stack if side.is_ours else stack)
-            with ThreadPoolExecutor() as threads:  # Each form of actorkit needs only one core.
-                list(threads.map(self._warm_up, [side for side in new if side.is_ours]))
+            for side in new:
+                if side.is_ours:
+                    self._warm_up(side)
             if not peer.is_ours:
                 for setup in setups.values():
                     self._warm_up(setup)

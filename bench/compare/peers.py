@@ -7,8 +7,6 @@ from pathlib import Path
 
 from bench.compare.environments import (
     actorkit_requirements,
-    compiled_python,
-    has_compiler,
     pekko_class_path,
     python_with,
 )
@@ -49,7 +47,6 @@ class Peer:
     """``commands`` or ``workflows``. The first peer of a group is actorkit, the baseline of the others."""
     command: Callable[[], list[str | Path]]
     """Installs the peer if necessary, and returns the command that starts its program."""
-    is_compiled: bool = False
 
     @property
     def has_keys(self) -> bool:
@@ -69,13 +66,6 @@ PEERS = (
     Peer("dbos", "DBOS", "workflows", _python("dbos", "dbos_workflows")),
 )
 BY_NAME = {peer.name: peer for peer in PEERS}
-COMPILED = Peer(
-    "actorkit",
-    "actorkit, compiled",
-    "commands",
-    lambda: [*compiled_python(), "-m", "bench.compare.programs.actorkit_commands"],
-    is_compiled=True,
-)
 PEKKO_ASYNC = Peer("pekko", "Pekko with persistAsync", "commands", _pekko("persistAsync"))
 
 
@@ -88,10 +78,3 @@ def setups_of(peer: Peer) -> dict[str, Peer]:
 
 def baseline_of(peer: Peer) -> Peer:
     return next(each for each in PEERS if each.group == peer.group)
-
-
-def compiled_side(peer: Peer) -> Peer | None:
-    """The compiled actorkit that joins the peer's rounds, if any does."""
-    if peer.name == COMPILED.name and has_compiler():
-        return COMPILED
-    return None

@@ -130,8 +130,6 @@ def running(peer: Peer, plan: Plan, database: str, directory: Path) -> Iterator[
     with RunningProgram(peer.command(), database, directory) as program:
         link = LineLink(program.port)
         with closing(link):
-            if program.description()["settings"].get("compiled", False) != peer.is_compiled:
-                raise PeerFailed(f"{peer.title} imported the {'pure' if peer.is_compiled else 'compiled'} actorkit")
             yield Subject(peer, plan, program, Driver(link, new_keys=not plan.entities))
 
 

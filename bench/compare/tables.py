@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from statistics import median
 from typing import Any
 
-from bench.compare.peers import BY_NAME, COMPILED, PEERS
+from bench.compare.peers import BY_NAME, PEERS
 from bench.compare.service.loads import ARRIVALS_PER_S, LOADS, STANDBY_LOADS
 from bench.compare.service.sides import SIDES
 from bench.compare.transfers import WAYS
@@ -138,8 +138,6 @@ def commands(ours: Result, pekko: Result, sql: Result) -> str:
         return [number(median(result["peak"][load][side])) for load in COMMAND_LOADS]
 
     rows = [["actorkit", *rates(ours, "own")]]
-    if "compiled" in ours["peak"]["many_keyed"]:
-        rows.append([COMPILED.title, *rates(ours, "compiled")])
     for name, result in (("pekko", pekko), ("one-statement", sql)):
         title = BY_NAME[name].title
         loads = [result["peak"][load] for load in COMMAND_LOADS]

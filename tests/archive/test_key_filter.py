@@ -14,7 +14,7 @@ from tests.persistence.kit import sent
 from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.thorough, pytest.mark.compiled]
+pytestmark = pytest.mark.thorough
 
 
 async def fill(system, numbers):

@@ -139,7 +139,6 @@ async def test_tokens(tmp_path: Path) -> None:
         (HandlerFailed("pool/p", "ValueError"), 500, "internal-error", False),
     ],
 )
-@pytest.mark.pure
 async def test_how_calls_may_end(
     service: Client, monkeypatch: pytest.MonkeyPatch, error: Exception, status: int, problem: str, retryable: bool
 ) -> None:
@@ -173,7 +172,6 @@ async def test_a_read_model_that_is_behind(service: Client, monkeypatch: pytest.
     assert (reply.status, reply.problem, reply.body["retryable"]) == (504, "read-model-behind", True)
 
 
-@pytest.mark.pure
 async def test_calls_get_what_is_left_of_the_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving(settings(tmp_path, request_deadline_s=4.5)) as service:
         region, deadlines = service.node.system.region, []

@@ -91,32 +91,21 @@ def test_the_image_takes_the_arguments_of_existing_manifests():
     assert ENTRYPOINT == ["actorkit", "demo"]
 
 
-@pytest.mark.parametrize(("file", "package"), [("Dockerfile", '"$(ls dist/*.whl)['), ("workers/Dockerfile", "'.[")])
-def test_an_image_installs_locked_versions_from_files_that_exist(file, package):
+@pytest.mark.parametrize("file", ["Dockerfile", "workers/Dockerfile"])
+def test_an_image_installs_locked_versions_from_files_that_exist(file):
     text = (DEPLOY / file).read_text()
     lines = re.findall(r"^COPY (?!--from)(.*)$", text, re.MULTILINE)
     copied = [source for line in lines for source in line.split()[:-1]]
     assert "requirements.lock" in copied
     assert [source for source in copied if not (PROJECT / source).exists()] == []
-    assert f"pip install --no-cache-dir --constraint requirements.lock {package}" in text
+    assert "pip install --no-cache-dir --constraint requirements.lock '.[" in text
 
 
-def test_the_image_is_pure_python_by_default_and_has_no_compiler():
-    _, _, build, final = re.split(r"^FROM ", DOCKERFILE, flags=re.MULTILINE)
-    assert build.startswith("base AS wheel\n")
-    assert "hatch_build.py" in build
-    assert "ARG COMPILED=0\nRUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$COMPILED pip wheel" in build
-    assert final.startswith("base\n")
-    assert re.findall(r"^COPY --from=(.*)$", final, re.MULTILINE) == ["wheel /src/dist dist"]
-    assert "[asgi," in final
-    assert "apt-get" not in DOCKERFILE.replace(build, "")
-
-
-def test_the_image_is_compiled_by_the_same_mypy_as_the_released_wheels():
-    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
-    needed = project["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["dependencies"]
-    (mypy,) = [each for each in needed if each.startswith("mypy")]
-    assert mypy in (PROJECT / "requirements.lock").read_text().splitlines()
+def test_the_image_has_every_file_of_the_wheel_and_serves_asgi():
+    wheel = tomllib.loads((PROJECT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    copied = {source for line in re.findall(r"^COPY (.*)$", DOCKERFILE, re.MULTILINE) for source in line.split()[:-1]}
+    assert copied >= {*wheel["only-include"], "pyproject.toml", "README.md", "LICENSE"}
+    assert "[asgi," in DOCKERFILE
 
 
 def status_of(url, **headers):

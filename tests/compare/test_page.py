@@ -106,8 +106,8 @@ def test_a_peer_is_compared_with_the_rounds_of_actorkit_that_alternated_with_its
 
     faster = result(own=[800], baseline=[400])
     slower = result(own=[100], baseline=[300])
-    text = tables.commands(result(own=[111], compiled=[222]), faster, slower)
-    assert "| actorkit, compiled | 222 |" in text
+    text = tables.commands(result(own=[111]), faster, slower)
+    assert "| actorkit | 111 |" in text
     assert "| Pekko | 800 |" in text
     assert "| actorkit ÷ Pekko | **0.50** (" in text
     assert "| actorkit ÷ one SQL statement | 3.00 (" in text

@@ -1,9 +1,5 @@
 import pytest
 
-from tests.support.selection import folder_marks
-
-pytest_itemcollected = folder_marks(pytest.mark.compiled, pytest.mark.even_if_slow)
-
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def url(request, tmp_path):

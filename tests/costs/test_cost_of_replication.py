@@ -5,7 +5,7 @@ import pytest
 from bench.views.scaling_loads import calls_by_function
 from tests.costs.budgets import GROWTH_MAX
 
-pytestmark = [pytest.mark.thorough, pytest.mark.pure]
+pytestmark = pytest.mark.thorough
 
 CALLS = 48.7
 

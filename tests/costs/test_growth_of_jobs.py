@@ -14,7 +14,7 @@ from actorkit.workers.listing import read_pool
 from actorkit.workflow.settings import WorkflowSettings
 from tests.costs.counting import counted_calls, counting_journal
 
-pytestmark = [pytest.mark.thorough, pytest.mark.pure]
+pytestmark = pytest.mark.thorough
 
 pool = Workers("counted-pool")
 SLOTS = 10

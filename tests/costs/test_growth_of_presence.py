@@ -15,7 +15,7 @@ from tests.costs.growth import assert_no_growth, at_two_sizes
 from tests.readmodel.shop import Item, every, on, settled
 from tests.readmodel.vans import inside, put, view_of
 
-pytestmark = [pytest.mark.thorough, pytest.mark.pure]
+pytestmark = pytest.mark.thorough
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from actorkit.workflow.runner import host
 from tests.costs.growth import assert_no_growth
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.thorough, pytest.mark.pure]
+pytestmark = pytest.mark.thorough
 
 RECOVERIES = 8
 deployed = {"is_fixed": False}

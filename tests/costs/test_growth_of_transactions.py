@@ -51,7 +51,6 @@ def test_an_entity_costs_about_as_much_among_64_as_among_4(is_rejected):
     assert promise_of_64 <= 1.3 * promise_of_4
 
 
-@pytest.mark.pure
 async def test_the_hops_of_a_finished_transaction_are_freed(actor_system):
     system = await actor_system(Wallet)
     await atomically(*(system.get(Wallet, f"freed-{number}").note("x") for number in range(64)))

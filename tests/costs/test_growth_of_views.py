@@ -24,7 +24,7 @@ from tests.readmodel.shop import (
     stop,
 )
 
-pytestmark = [pytest.mark.thorough, pytest.mark.pure]
+pytestmark = pytest.mark.thorough
 
 
 def ids(count, prefix="i"):

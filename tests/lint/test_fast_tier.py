@@ -17,7 +17,6 @@ FOLDERS_LEFT_OUT = {
     "catalogue": "runs its programs in several processes",
     "chat": "needs a browser",
     "compare": "tests the benchmarks",
-    "compiled": "is written for `make test-compiled`",
     "costs": "measures the features that other folders test",
     "report": "tests the benchmarks",
     "system": "repeats the features in combination",

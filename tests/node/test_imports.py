@@ -264,7 +264,7 @@ def test_the_message_for_a_missing_package_installs_what_the_extra_does():
             else:
                 yield re.split("[<>=;]", requirement)[0]
 
-    for_users = declared.keys() - {"dev", "docs", "test", "test-fast"}
+    for_users = declared.keys() - {"dev", "docs", "test-fast"}
     assert {extra: tuple(distributions(extra)) for extra in for_users} == EXTRAS
     message = missing_package("A projection", "sqlalchemy.exc", extra="tables")
     assert "pip install asyncpg scramp 'sqlalchemy[asyncio]'" in message

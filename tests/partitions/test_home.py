@@ -17,7 +17,7 @@ from tests.partitions.outages import Tally, begun, faults, ids_in, promptly
 from tests.simulation.accounts import Account
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.thorough, pytest.mark.compiled]
+pytestmark = pytest.mark.thorough
 
 POOL = id_in(1, "actorkit.pool", "homeless-")
 

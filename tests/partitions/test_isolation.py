@@ -24,8 +24,6 @@ from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.partitions.outages import Tally, begun, faults, ids_in, outage, promptly
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.compiled
-
 POOL, DEAD_POOL = (id_in(partition, "actorkit.pool", "outages-") for partition in (0, 1))
 LIMITS = [Limit(id_in(partition, "actorkit.limit", "outages-"), total=Rule(at_once=1)) for partition in (0, 1)]
 ATTEMPTS: list[str] = []

@@ -30,7 +30,6 @@ pytestmark = pytest.mark.thorough
 
 @pytest.mark.verifies("a bug in actorkit itself, inside an entity")
 @pytest.mark.parametrize("when", ["before its append is sent", "while its append is held up", "after it was stored"])
-@pytest.mark.pure
 async def test_a_crash_of_the_shell_settles_in_doubt_and_the_entity_goes_on(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, when: str
 ) -> None:

@@ -240,7 +240,6 @@ async def test_a_message_that_is_gone_costs_no_replay(actor_system):
     assert_kept(system)
 
 
-@pytest.mark.pure
 async def test_a_writer_that_refuses_costs_no_replay(actor_system, monkeypatch):
     system, _, large = await start(actor_system)
 

@@ -297,7 +297,6 @@ async def test_neither_a_failing_handler_nor_a_commit_in_doubt_costs_a_load(node
     assert [await put(account, "doubt"), await put(account, "k0")] == [reply, 1]
 
 
-@pytest.mark.pure
 async def test_an_entity_that_fails_while_it_is_held_leaves_a_filter_with_the_key_of_the_hold(nodes):
     """The key of its transaction may be stored from a promise, which passes no output gate."""
     system, _, [account] = await restarted(nodes, 5)

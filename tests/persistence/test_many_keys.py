@@ -211,7 +211,6 @@ class Sender(PersistentActor[SenderState, Sent], name="many_keys_sender"):
         self.send(self.get(Account, "a").put(1))
 
 
-@pytest.mark.pure
 async def test_redeliveries_from_many_senders_are_looked_up_together(nodes, monkeypatch):
     journal = SlowJournal()
     system = await nodes.start(journal, entities=[Sender, Account])

@@ -405,7 +405,6 @@ async def test_an_idle_entity_leaves_memory_and_its_state_survives(nodes: Nodes)
     assert await account.put(1) == 6
 
 
-@pytest.mark.pure
 async def test_many_idle_entities_leave_in_steps_between_which_others_get_their_turn(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

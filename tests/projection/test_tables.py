@@ -21,8 +21,6 @@ from actorkit.projection.database.kept import LETTER, STATE
 from tests.projection.pools import Occupancy, Pool, Reserved, Wider, rows
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.even_if_slow
-
 
 async def test_a_table_has_what_was_decided_and_one_can_wait_for_ones_own(tmp_path: Path, url: str) -> None:
     async with (

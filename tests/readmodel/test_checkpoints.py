@@ -73,7 +73,6 @@ def counting_writes():
     return patch.object(CheckpointRows, "save", autospec=True, side_effect=CheckpointRows.save)
 
 
-@pytest.mark.pure
 async def test_after_a_crash_only_changed_entities_are_replayed_and_no_old_value_is_shown(simulated_cluster):
     cluster = await hotel(simulated_cluster, nodes=2)
     await run(cluster, lambda system: book(system, ["r1", "new"]))

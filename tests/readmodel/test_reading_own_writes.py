@@ -199,7 +199,6 @@ async def test_a_write_with_an_unknown_outcome_is_shown_if_it_is_committed(simul
     assert await unknown_outcome_is_shown(simulated_cluster)
 
 
-@pytest.mark.pure
 def test_that_write_is_missed_if_only_its_owner_is_asked(monkeypatch):
     monkeypatch.setattr(ReadModel, "_read_to_the_end", lambda self, scope: asyncio.sleep(0))
     clusters = SimulatedClusters(1)
@@ -306,7 +305,6 @@ def test_no_read_is_stale_under_a_swarm_of_faults(seed):
 
 @pytest.mark.slow
 @pytest.mark.mutation
-@pytest.mark.pure
 def test_the_simulation_catches_a_reader_that_trusts_a_recent_digest(monkeypatch):
     sure_s = Catalog.sure_s
     monkeypatch.setattr(Catalog, "sure_s", lambda self, shard: sure_s(self, shard) + 0.25)

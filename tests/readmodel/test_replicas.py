@@ -148,7 +148,6 @@ def _without_withholding(merge):
 
 
 @pytest.mark.mutation
-@pytest.mark.pure
 @pytest.mark.parametrize(
     ("name", "mutation"), [("_settle", lambda *_: None), ("merge", _without_withholding(Replica.merge))]
 )

@@ -25,7 +25,7 @@ from actorkit.persistence.events import EventCodec
 from actorkit.persistence.records import decode_outcome, encode_outcome
 from actorkit.testing.checkers import Model
 
-pytestmark = [pytest.mark.thorough, pytest.mark.compiled]
+pytestmark = pytest.mark.thorough
 
 
 def echo_of(declared):

@@ -93,7 +93,6 @@ def test_calls_of_one_entity_stay_together_and_in_order() -> None:
     assert [each[1] for each in found if each is not None and each[1][0].pid.id == "a"] == [sent]
 
 
-@pytest.mark.pure
 def test_shards_that_are_not_ready_are_passed_over_and_keep_what_they_have() -> None:
     calls, waiting = Calls(), queue()
     waiting.add(SHARDS[0], calls.to("a"))
@@ -158,7 +157,6 @@ def test_nobody_is_told_so_while_nothing_comes_at_all_or_for_what_lies_far_ahead
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 9), st.sampled_from(["add", "next", "tick", "end"]))))
-@pytest.mark.pure
 def test_every_call_comes_out_once(steps: Sequence[tuple[int, int, str]]) -> None:
     calls, waiting = Calls(), queue(calls_max=6, entity_calls_max=3)
     added: list[Call[int]] = []

@@ -1,13 +1,10 @@
 """The lease of one shard, as a pure thing of numbers."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit._base.ids import shard_of
 from actorkit.sharding.shard import Shard
-
-pytestmark = pytest.mark.pure
 
 
 class Lease(Shard):

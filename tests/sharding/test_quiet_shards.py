@@ -46,7 +46,6 @@ def test_the_answer_is_that_of_checking_every_entity(operations):
     asyncio.run(compare())
 
 
-@pytest.mark.pure
 async def test_only_entities_that_were_called_since_the_last_check_are_visited(monkeypatch):
     async with ActorSystem("memory://", shards=1) as system:
         await asyncio.gather(*(system.get(Account, str(n)).put(1) for n in range(50)))

@@ -295,7 +295,6 @@ async def test_what_has_no_answer_when_the_drain_is_over_ends_with_what_is_known
     await stop
 
 
-@pytest.mark.pure
 async def test_the_cache_of_shards_is_bounded_and_each_call_reaches_its_own(nodes: Nodes, monkeypatch) -> None:
     monkeypatch.setattr("actorkit.sharding.region._CACHED_SHARDS_MAX", 3)
     journal = nodes.journal()

@@ -24,7 +24,6 @@ def test_keep_changes_no_state_and_removes_no_event_early(block, sim_seed):
 
 
 @pytest.mark.mutation
-@pytest.mark.pure
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_without_a_rule_of_keep_its_violation_is_found(name, sim_seed):
     mutate, kind = MUTATIONS[name]

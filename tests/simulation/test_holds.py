@@ -46,7 +46,6 @@ def test_the_shop_follows_its_model_under_faults(offset, sim_seed):
 
 
 @pytest.mark.mutation
-@pytest.mark.pure
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("name", slow_after(0, MUTATIONS, long_after=4))
 def test_without_a_rule_of_the_shop_its_violation_is_found(name, sim_seed):
@@ -57,7 +56,6 @@ def test_without_a_rule_of_the_shop_its_violation_is_found(name, sim_seed):
 
 
 @pytest.mark.mutation
-@pytest.mark.pure
 @pytest.mark.parametrize("name", slow_after(0, SLOT_MUTATIONS, long_after=2))
 def test_without_a_rule_of_slots_its_violation_is_found(name, sim_seed):
     mutate, text = SLOT_MUTATIONS[name]

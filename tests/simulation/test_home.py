@@ -254,7 +254,6 @@ async def test_a_read_confirms_only_earlier_answers(simulated_cluster) -> None:
     assert await look_behind_a_take_over(await start(simulated_cluster)) == (5, "new")
 
 
-@pytest.mark.pure
 @pytest.mark.slow
 @pytest.mark.mutation
 @pytest.mark.parametrize(

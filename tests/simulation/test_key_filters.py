@@ -29,7 +29,6 @@ def test_a_filter_that_a_new_activation_inherits_stays_within_the_limit_of_all()
 
 
 @pytest.mark.mutation
-@pytest.mark.pure
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_without_a_rule_of_key_filters_its_violation_is_found(name, sim_seed):

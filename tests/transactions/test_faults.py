@@ -234,7 +234,6 @@ async def test_a_late_hop_of_an_aborted_attempt_does_not_take_the_verdict_of_the
 
 
 @pytest.mark.parametrize("is_late", [True, False])
-@pytest.mark.pure
 async def test_a_share_without_events_is_stored_once_if_its_verdict_comes_from_a_stored_key(actor_system, is_late):
     system, journal, (a, b, c, *_) = await bank(actor_system)
     holds, delayed = system.region.services.provided(Holds), []

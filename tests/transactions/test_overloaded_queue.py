@@ -94,7 +94,6 @@ def test_transactions_with_a_long_deadline_are_not_refused(monkeypatch):
 
 
 @pytest.mark.heavy
-@pytest.mark.pure
 def test_the_transactions_of_workflows_are_not_refused(monkeypatch):
     refused = []
     fail = Call.fail

@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
-from actorkit._util.version import is_compiled
 from bench.compare.programs.harness import KEYS, STOCK, Program, serve
 
 
@@ -53,7 +52,7 @@ async def start(database: str) -> AsyncIterator[Program]:
             rejection=Rejected,
             versions={"actorkit": actorkit.__version__},
             packages=["asyncpg"],
-            settings={"compiled": is_compiled()},
+            settings={},
         )
 
 

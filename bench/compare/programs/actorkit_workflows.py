@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 
 import actorkit
 from actorkit import ActorSystem, Run, step, workflow
-from actorkit._util.version import is_compiled
 from bench.compare.programs.harness import Program, serve
 
 
@@ -34,7 +33,7 @@ async def start(database: str) -> AsyncIterator[Program]:
             stored,
             versions={"actorkit": actorkit.__version__},
             packages=["asyncpg"],
-            settings={"compiled": is_compiled()},
+            settings={},
         )
 
 

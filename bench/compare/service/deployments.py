@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from bench.compare.environments import ROOT, compiled_python
+from bench.compare.environments import ROOT
 from bench.compare.processes import (
     ANSWER_MAX_S,
     PeerFailed,
@@ -29,7 +29,6 @@ from bench.compare.service.owners import Owners
 SETUP_CALLERS = 64
 SETTLED_S = 1.5
 """A cluster is ready when no shard has moved for this long."""
-_SHOW_FORM = "from actorkit._util.version import is_compiled; print(is_compiled())"
 _OWNERS = """
     SELECT owner, count(*), sum(lease.epoch) FROM actorkit.shard LEFT JOIN actorkit.lease USING (shard)
     GROUP BY owner ORDER BY owner"""
@@ -174,14 +173,11 @@ class Nodes(Deployment):
             self.pids = [node.pid for node in self._nodes]
             yield
 
-    def _interpreter(self) -> list[str | Path]:
-        return [self._python]
-
     def _environment(self) -> dict[str, str]:
         return program_environment(self._directory) | {"PYTHONPATH": str(self.tree)}
 
     def _start(self, stack: ExitStack, number: int, database: str) -> subprocess.Popen[bytes]:
-        command = [*self._interpreter(), "-m", "examples.capacity_service", "node", f"--name=n{number}"]
+        command = [self._python, "-m", "examples.capacity_service", "node", f"--name=n{number}"]
         command += [f"--journal={database}", f"--http=127.0.0.1:{self.ports[number]}"]
         command += ["--listen=127.0.0.1:0", "--operations=127.0.0.1:0", *self.options]
         place = {"cwd": self._directory, "env": self._environment()}
@@ -221,24 +217,6 @@ class Nodes(Deployment):
             node.terminate()
         for node in self._nodes:
             node.wait(ANSWER_MAX_S)
-
-
-class CompiledNodes(Nodes):
-    """The same service on the compiled wheel of the working tree, which is built if it is missing or outdated."""
-
-    title = "the compiled capacity service"
-
-    def __init__(self, processes: int, pools: int, python: Path, postgres: Postgres, parent: Path) -> None:
-        super().__init__(processes, pools, python, postgres, parent)
-        self._compiled_python = compiled_python()
-        command = [*self._compiled_python, "-c", _SHOW_FORM]
-        environment = program_environment(self._directory)
-        is_compiled = subprocess.check_output(command, cwd=self._directory, env=environment, text=True)
-        if is_compiled.strip() != "True":
-            raise PeerFailed(f"{self.title} imported the pure actorkit")
-
-    def _interpreter(self) -> list[str | Path]:
-        return self._compiled_python
 
 
 def _is_ready(port: int) -> bool:

@@ -8,12 +8,11 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.compare.environments import has_compiler
 from bench.compare.peers import interpreter
 from bench.compare.plans import CHECKPOINT_TIMEOUT, ROUND_S
 from bench.compare.processes import Postgres, cpu_s_by_pid
 from bench.compare.service.client import Played
-from bench.compare.service.deployments import CompiledNodes, Deployment, GroupCommitService, Nodes, SqlService
+from bench.compare.service.deployments import Deployment, GroupCommitService, Nodes, SqlService
 from bench.compare.service.loads import ARRIVALS_PER_S, LOADS, STANDBY_LOADS, callers_of, requests_of, reservation
 from bench.compare.service.sides import PROCESSES, SIDES
 from bench.compare.service.standby import Standby
@@ -36,7 +35,7 @@ class Plan:
     rounds: int = 3
     round_s: float = ROUND_S
     loads: tuple[str, ...] = tuple(LOADS)
-    sides: tuple[str, ...] = ("sql", "grouped", "one", "compiled", "three")
+    sides: tuple[str, ...] = ("sql", "grouped", "one", "three")
     standby_ms: float = 0.0
     """The round trip to a synchronous standby. With 0 there is no standby."""
 
@@ -68,7 +67,6 @@ class Measurement:
             "grouped": (GroupCommitService, max(PROCESSES)),
             "one": (Nodes, 1),
             "required": (Nodes, 1),
-            "compiled": (CompiledNodes, 1),
             "three": (Nodes, 3),
         }
         return {side: kind(processes, *place) for side, (kind, processes) in kinds.items() if side in plan.sides}
@@ -203,8 +201,6 @@ class Measurement:
 
 
 def measure_plan(plan: Plan, python: Path, directory: Path) -> dict[str, Any]:
-    if not has_compiler():
-        plan = replace(plan, sides=tuple(side for side in plan.sides if side != "compiled"))
     postgres = Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT, max_connections="400")
     standby = None
     if plan.standby_ms:

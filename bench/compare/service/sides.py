@@ -29,6 +29,5 @@ SIDES = {
     "grouped": Side("SQL with group commit", _GROUP_COMMIT_SETTINGS),
     "one": Side("actorkit, one node"),
     "required": Side("actorkit, one node that requires the standby"),
-    "compiled": Side("actorkit, one node, compiled"),
     "three": Side("actorkit, three nodes"),
 }

@@ -140,7 +140,6 @@ async def test_an_event_or_a_reply_that_is_too_deep_fails_its_command(levels: in
         assert await nursery.events() == 0
 
 
-@pytest.mark.pure
 async def test_a_deeper_event_that_an_earlier_release_stored_is_still_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -76,7 +76,6 @@ class Faults:
         return future
 
 
-@pytest.mark.pure
 async def test_a_call_with_a_key_is_repeated_and_takes_effect_once(actor_system: ActorSystems, monkeypatch):
     system = await actor_system(Ledger)
     faults = Faults(system, monkeypatch, LOST, DOWN, DOWN, REFUSED)
@@ -87,7 +86,6 @@ async def test_a_call_with_a_key_is_repeated_and_takes_effect_once(actor_system:
     assert await system.get(Ledger, "7").entered() == [7]
 
 
-@pytest.mark.pure
 async def test_a_call_without_a_key_is_repeated_only_if_it_had_no_effect(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     Faults(system, monkeypatch, REFUSED, DOWN, LOST)
@@ -96,7 +94,6 @@ async def test_a_call_without_a_key_is_repeated_only_if_it_had_no_effect(actor_s
     assert await system.get(Ledger, "a").entered() == [1]
 
 
-@pytest.mark.pure
 async def test_a_later_refusal_does_not_hide_that_a_call_may_have_run(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     faults = Faults(system, monkeypatch, LOST, *[REFUSED] * 9)
@@ -105,7 +102,6 @@ async def test_a_later_refusal_does_not_hide_that_a_call_may_have_run(actor_syst
     assert len(faults.times_s) == 5
 
 
-@pytest.mark.pure
 async def test_retries_stop_without_budget_and_answers_earn_more(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     ledger = system.get(Ledger, "a")
@@ -145,7 +141,6 @@ async def test_outcomes_come_in_order_and_a_second_run_changes_nothing(actor_sys
         assert isinstance(outcomes[3].error, HandlerFailed)
 
 
-@pytest.mark.pure
 async def test_a_call_does_not_overtake_one_that_is_repeated(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     Faults(system, monkeypatch, *[DOWN] * 10, LOST, REFUSED)
@@ -154,7 +149,6 @@ async def test_a_call_does_not_overtake_one_that_is_repeated(actor_system, monke
     assert await system.get(Ledger, "a").entered() == list(range(9))
 
 
-@pytest.mark.pure
 async def test_a_lasting_outage_ends_the_loop_and_sends_no_later_call_of_the_entity(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     Faults(system, monkeypatch, *[DOWN] * 20)
@@ -163,7 +157,6 @@ async def test_a_lasting_outage_ends_the_loop_and_sends_no_later_call_of_the_ent
     assert await system.get(Ledger, "a").entered() == []
 
 
-@pytest.mark.pure
 async def test_an_unreadable_reply_is_an_outcome_and_is_not_repeated(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     unreadable = UnreadableReply("1", "the reply has another type")
@@ -207,7 +200,6 @@ async def test_an_error_that_ends_an_import_names_its_row(actor_system, make, na
     assert "/2' with the idempotency key 'import-2'" in notes
 
 
-@pytest.mark.pure
 @pytest.mark.parametrize("error", [Overloaded("a queue", limit=1), ConfigurationError("no transactions")])
 async def test_a_call_that_gets_no_answer_is_named(actor_system, monkeypatch, error):
     system = await actor_system(Ledger)
@@ -224,7 +216,6 @@ def test_a_client_names_the_row_that_ends_an_import():
             list(client.call_many(calls))
 
 
-@pytest.mark.pure
 async def test_a_transaction_in_doubt_is_repeated_and_takes_effect_once(actor_system, monkeypatch):
     system = await actor_system(Ledger)
     Faults(system, monkeypatch, LOST)
@@ -233,7 +224,6 @@ async def test_a_transaction_in_doubt_is_repeated_and_takes_effect_once(actor_sy
     assert [each.reply for each in outcomes] == [(1, 2), [2]]
 
 
-@pytest.mark.pure
 @pytest.mark.parametrize("turns", range(1, 5))
 async def test_a_cancelled_loop_skips_no_call_of_an_entity(actor_system, turns):
     async def load():
@@ -279,7 +269,6 @@ async def test_a_call_that_could_take_effect_twice_is_refused_after_the_earlier_
     assert await system.get(Ledger, "a").entered() == []
 
 
-@pytest.mark.pure
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("leaving", ["break", "close", "cancel"])
 async def test_leaving_early_takes_no_more_calls_and_leaves_no_task(monkeypatch, leaving):

@@ -232,7 +232,6 @@ def test_messages_that_emit_nothing_hold_their_entity_for_few_slow_commits():
 
 
 @pytest.mark.thorough
-@pytest.mark.compiled
 def test_a_costly_call_may_hold_an_active_entity():
     async def on_node(system):
         product = system.get(Product, "flooded")

@@ -199,7 +199,6 @@ async def test_more_messages_than_travel_together_arrive_in_order(nodes: Nodes, 
 
 
 @pytest.mark.thorough
-@pytest.mark.pure
 @pytest.mark.parametrize("fault", [lost_for_lack_of_space, lost_in_doubt, stored_in_doubt])
 @pytest.mark.parametrize("commits_before", range(2, 6))
 async def test_a_delivery_that_pauses_keeps_its_order_through_a_failed_commit(

@@ -116,7 +116,6 @@ async def test_a_transaction_does_not_run_again_when_only_some_of_its_records_ar
     assert await system.get(Purse, "b").balance() == 1
 
 
-@pytest.mark.pure
 async def test_the_newest_record_answers_if_an_earlier_release_has_stored_a_key_twice(system, monkeypatch):
     deposit = system.get(Purse, "a").deposit.options(idempotency_key="k")
     assert await deposit(5) == 5

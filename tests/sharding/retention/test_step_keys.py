@@ -281,7 +281,6 @@ async def test_a_childs_keys_follow_its_orders_time_and_not_the_clock(actor_syst
 
 
 @pytest.mark.thorough
-@pytest.mark.pure
 async def test_a_child_on_another_node_gets_its_parents_seed(simulated_cluster, monkeypatch):
     seeds = []
     work_of_child = transitions.work_of_child

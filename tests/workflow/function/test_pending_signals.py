@@ -122,7 +122,6 @@ async def test_a_helper_under_a_passed_deadline_leaves_the_signal_pending(actor_
     assert await run.result() == ["missed", "eve"]
 
 
-@pytest.mark.pure
 async def test_a_run_that_0_7_0_has_begun_keeps_the_rules_of_that_release(actor_system, monkeypatch):
     with monkeypatch.context() as patches:
         patches.setattr(transitions, "RULES", 3)
@@ -131,7 +130,6 @@ async def test_a_run_that_0_7_0_has_begun_keeps_the_rules_of_that_release(actor_
     assert await run.result() == []
 
 
-@pytest.mark.pure
 async def test_a_fork_from_the_start_has_the_rules_of_a_new_run(actor_system, monkeypatch):
     run = (await actor_system()).get(batch, "r")
     with monkeypatch.context() as patches:

@@ -10,7 +10,6 @@ pytestmark = [pytest.mark.thorough, pytest.mark.mutation]
 
 @pytest.mark.verifies("P15")
 @pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
-@pytest.mark.pure
 def test_the_model_finds_the_fault(switch):
     model = model_of(switch.scenario)
     assert differences(switch.scenario, model) == []

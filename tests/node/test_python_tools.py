@@ -1,24 +1,19 @@
-"""Programs behave the same on the pure and the compiled form. `make test-compiled` runs this file on the latter."""
+"""Debuggers, tracebacks and warnings see a user's code, and any class of number works where one is expected."""
 
-import ast
 import asyncio
 import dataclasses
 import enum
 import gc
-import importlib
 import inspect
 import io
 import math
 import pdb
-import subprocess
 import sys
-import tomllib
 import traceback
 from collections.abc import Coroutine
 from datetime import datetime
 from fractions import Fraction
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
@@ -46,21 +41,12 @@ from actorkit._base.serialization.plain import Walk
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
-from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import given
-from tests.compatibility.inventory import PUBLIC_MODULES
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
-
-PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
-COMPILED = [
-    ".".join(Path(path).with_suffix("").parts)
-    for path in PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["modules"]
-]
 
 
 class Poured(Event):
@@ -114,36 +100,6 @@ async def tank():
         yield system.get(Tank, "a")
 
 
-def test_the_listed_modules_have_the_expected_form(pytestconfig):
-    suffixes = {Path(importlib.import_module(name).__file__).suffix for name in COMPILED}
-    assert suffixes == {".so" if pytestconfig.getoption("compiled") else ".py"}
-
-
-def test_the_version_names_the_form(pytestconfig, tmp_path):
-    """https://github.com/python/mypy/issues/6980: only the compiled form crashed on `--version`."""
-    shown = subprocess.check_output([Path(sys.executable).with_name("actorkit"), "--version"], cwd=tmp_path, text=True)
-    assert shown.endswith(" (compiled)\n" if pytestconfig.getoption("compiled") else " (pure Python)\n")
-
-
-def test_nothing_public_is_compiled():
-    """Compiled classes and functions have no docstrings, and users could neither subclass nor patch them."""
-    modules = [importlib.import_module(name) for name in PUBLIC_MODULES]
-    public = [vars(module).get(name) for module in modules for name in getattr(module, "__all__", ())]
-    assert [each for each in public if getattr(each, "__module__", None) in COMPILED] == []
-
-
-@pytest.mark.parametrize("name", COMPILED)
-def test_a_compiled_module_has_no_raise_from_which_mypyc_would_ignore(name):
-    source = Path(importlib.import_module(name).__file__).with_name(f"{name.rpartition('.')[2]}.py").read_text()
-    assert [node.lineno for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Raise) and node.cause] == []
-
-
-@pytest.mark.parametrize("name", COMPILED)
-def test_a_compiled_module_has_no_lazy_import_which_mypyc_would_make_eager(name):
-    source = Path(importlib.import_module(name).__file__).with_name(f"{name.rpartition('.')[2]}.py").read_text()
-    assert [node.lineno for node in ast.parse(source).body if getattr(node, "is_lazy", False)] == []
-
-
 async def test_a_traceback_shows_the_handlers_line(tank):
     with pytest.raises(HandlerFailed) as caught:
         await tank.share(0)
@@ -181,7 +137,6 @@ def with_numbers(settings, convert):
 
 @pytest.mark.parametrize("convert", [float, Fraction, lambda value: int(value) if value % 1 == 0 else value])
 async def test_numbers_of_other_classes_work_as_settings_and_options(convert):
-    """https://github.com/cenobites/flask-jsonrpc/issues/577: compiled code enforces its annotations."""
     classes = {"persistence": PersistenceSettings, "sharding": ShardingSettings, "writer": WriterSettings}
     classes["readmodel"] = ReadModelSettings
     settings = {name: with_numbers(cls(), convert) for name, cls in classes.items()}
@@ -215,33 +170,6 @@ async def test_a_view_takes_ids_versions_and_limits_of_other_classes():
             await view.wait_for(7, version=1, deadline_s=0.01)
 
 
-@pytest.mark.parametrize("buffer", [bytearray, memoryview])
-async def test_a_custom_store_may_return_fingerprints_in_any_buffer(buffer):
-    class Store(MemoryJournal):
-        async def read_starts(self, *args, **kwargs):
-            starts = await super().read_starts(*args, **kwargs)
-            return [msgspec.structs.replace(start, fingerprints=None) for start in starts]
-
-        async def read_fingerprints(self, *args, **kwargs):
-            pages = await super().read_fingerprints(*args, **kwargs)
-            loaded.extend(pages)
-            return [page._replace(fingerprints=buffer(page.fingerprints)) for page in pages]
-
-    async def pour_with_each_key(system):
-        pour = system.get(Tank, "a").pour
-        return [await pour.options(idempotency_key=str(key))(1) for key in range(2 * LOAD_AFTER_LOOK_UPS)]
-
-    loaded = []
-    store = Store()
-    async with ActorSystem(store) as system:
-        replies = await pour_with_each_key(system)
-    async with ActorSystem(store) as system:
-        assert await pour_with_each_key(system) == replies
-        await until(lambda: loaded)
-        assert await pour_with_each_key(system) == replies
-        assert system.region.services.memory.keys_bytes > 0
-
-
 @pytest.mark.parametrize("buffer", [bytes, bytearray, memoryview, msgspec.Raw])
 def test_a_time_zone_is_decoded_from_any_buffer(buffer):
     encoding = Encoding(dict[str, datetime], "")
@@ -259,25 +187,6 @@ def test_a_state_may_hold_mocks_and_subclasses_of_builtins():
         assert "items[...] is a " in Walk(Record([value]), 100).find_unknown()
 
 
-async def test_a_custom_store_may_return_its_results_as_a_tuple():
-    class Store(MemoryJournal):
-        async def append(self, batch):
-            return tuple(await super().append(batch))
-
-    async with ActorSystem(Store()) as system:
-        assert await system.get(Tank, "a").pour(1) == 1
-
-
-async def test_a_custom_store_may_return_a_number_as_a_flag():
-    class Store(MemoryJournal):
-        async def read_starts(self, *args, **kwargs):
-            starts = await super().read_starts(*args, **kwargs)
-            return [msgspec.structs.replace(start, keyed=int(start.keyed)) for start in starts]
-
-    async with ActorSystem(Store(), on_fatal=print) as system:
-        assert await system.get(Tank, "a").pour(1) == 1
-
-
 async def test_a_fraction_works_as_the_deadline_of_a_transaction(tank):
     assert await atomically(tank.pour(1), tank.pour(1), deadline_s=Fraction(30)) == (1, 2)
 
@@ -288,7 +197,6 @@ def test_a_float_works_as_the_time_of_a_given_entity():
 
 
 def test_a_value_that_contains_itself_does_not_overflow_the_stack():
-    """https://github.com/mypyc/mypyc/issues/789: compiled code has no recursion limit."""
     circle = []
     circle.append(circle)
     with pytest.raises(TypeError, match="contains itself"):
@@ -299,7 +207,6 @@ def test_a_value_that_contains_itself_does_not_overflow_the_stack():
 
 
 def test_calls_and_activations_leak_no_memory():
-    """https://github.com/mypyc/mypyc/issues/555: compiled objects leaked their dictionaries."""
 
     async def use(entities):
         async with ActorSystem("memory://") as system:
