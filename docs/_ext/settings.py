@@ -17,17 +17,16 @@ from docs._ext.library import prose, summary, table
 
 STABLE = {
     "ActorSettings": "supervision",
-    "ApiSettings": "body_max_bytes ignore_unknown_fields stream_lifetime_s",
+    "ApiSettings": """
+        body_max_bytes ignore_unknown_fields stream_lifetime_s streams_max user_streams_max values_max
+    """,
     "ClusterSettings": "lease_s",
-    "PersistenceSettings": "clocks_differ_max_s convoys deadline_default_s keys_max keys_window_s",
-    "PostgresSettings": "lock_directory",
+    "PersistenceSettings": "clocks_differ_max_s deadline_default_s keys_max keys_window_s",
     "ProjectionSettings": "stop_timeout_s tell_at_once",
     "ReadModelSettings": "subscribers_max waiting_max",
     "RemotingSettings": "idle_timeout_s",
     "ShardedSettings": "drain_timeout_s",
-    "ShardingSettings": """
-        deliveries_max due_poll_s entities_max entities_max_bytes lane_max_messages passivate_after_s shed_load
-    """,
+    "ShardingSettings": "deliveries_max entities_max entities_max_bytes lane_max_messages passivate_after_s shed_load",
     "WorkflowSettings": "pools requests_max stop_timeout_s threads_max",
 }
 """The settings that a guide, an example or "The ten that matter" names. All others are listed under "Tuning"."""
@@ -49,7 +48,7 @@ def _fields(cls: type) -> Iterator[tuple[str, str, str]]:
     """Yields the name, the default as it is written, and the docstring."""
     [definition] = ast.parse(inspect.getsource(cls)).body
     for statement, following in itertools.zip_longest(definition.body, definition.body[1:]):
-        if isinstance(statement, ast.AnnAssign):
+        if isinstance(statement, ast.AnnAssign) and not ast.unparse(statement.annotation).startswith("ClassVar"):
             text = following.value.value if isinstance(following, ast.Expr) else ""
             yield statement.target.id, "" if statement.value is None else ast.unparse(statement.value), text
 

@@ -16,12 +16,14 @@ from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
 from tests.alerts.app import AlertShelf, AlertTill, alert_order, scenario
 from tests.partitions.operated import SHARDS, id_in, journal_of
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
-RETRYING = replace(ALONE, sharding=replace(ALONE.sharding, due_poll_s=10.0))
+RETRYING = replace(ALONE, sharding=tuned(ALONE.sharding, due_poll_s=10.0))
 CALM = SystemSettings(
-    cluster=ClusterSettings(lease_s=15.0, announce_s=5.0), readmodel=ReadModelSettings(round_s=1.0, position_s=60.0)
+    cluster=tuned(ClusterSettings, lease_s=15.0, announce_s=5.0),
+    readmodel=tuned(ReadModelSettings, round_s=1.0, position_s=60.0),
 )
 """Fewer heartbeats than by default, so that minutes pass quickly."""
 

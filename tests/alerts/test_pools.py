@@ -10,6 +10,7 @@ from actorkit.operations import NodeMetrics
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.settings import WorkflowSettings
 from tests.alerts.app import scenario
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -27,7 +28,7 @@ def figures(system):
 
 @scenario("StepsUnserved", "PoolBacklogOld")
 async def test_a_pool_has_no_workers_and_then_too_few(prometheus, actor_system):
-    workflows, sharding = WorkflowSettings(pools="workers"), replace(ALONE.sharding, due_poll_s=10.0)
+    workflows, sharding = WorkflowSettings(pools="workers"), tuned(ALONE.sharding, due_poll_s=10.0)
     system = prometheus.watch(
         await actor_system(settings=replace(ALONE, workflows=workflows, sharding=sharding), shards=2)
     )

@@ -25,12 +25,13 @@ from actorkit import ActorSystem, StateActor, SystemSettings, logs
 from actorkit.cluster import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
 from tests.catalogue.listing import BEFORE_RESTART, CALLS, Program, all_programs
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 # The long lease and deadline keep a busy machine from causing warnings.
 SETTINGS = SystemSettings(
     persistence=PersistenceSettings(snapshot_every_events=10, deadline_default_s=PATIENCE_S),
-    cluster=ClusterSettings(lease_s=60, patience_s=60),
+    cluster=tuned(ClusterSettings, lease_s=60, patience_s=60),
 )
 ID = "only"
 COMMANDS = {"first": CALLS[:BEFORE_RESTART], "restarted": CALLS[BEFORE_RESTART:], "edited": [], "fresh": CALLS}

@@ -14,7 +14,6 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, SystemSettings, system_from_config
 from actorkit.cli.main import main
-from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import ConfigurationError
 from actorkit.http import Api
 from actorkit.journal.sqlite import SqliteJournal
@@ -379,9 +378,8 @@ def test_a_programs_own_store_and_settings_are_kept(run):
     assert system.settings.sharding == ShardingSettings(calls_max=6, entities_max=7)
 
 
-def test_the_file_is_checked_against_the_programs_settings(run):
+def test_a_short_lease_in_the_file_still_outlasts_two_lost_heartbeats(run):
     Path("actorkit.toml").write_text("[cluster]\nlease_s = 0.6\n")
-    own = SystemSettings(cluster=ClusterSettings(announce_s=0.1))
-    cluster = system_from_config("actorkit.toml", journal="memory://", settings=own).settings.cluster
+    cluster = system_from_config("actorkit.toml", journal="memory://").settings.cluster
     assert cluster.lease_s == 0.6
-    assert cluster.announce_s == 0.1
+    assert cluster.announce_s == pytest.approx(0.2)

@@ -109,12 +109,9 @@ def test_the_environment_alone_is_enough(member):
     assert member.arguments["settings"].cluster.lease_s == 9
 
 
-def test_variables_that_mean_off_when_empty_beat_the_file(member):
+def test_a_variable_that_means_off_when_empty_beats_the_file(member):
     member(START + 'operations = "127.0.0.1:7"\n', ACTORKIT_OPERATIONS="")
     assert member.arguments["operations"] == ""
-    FILE.write_text('[postgres]\nlock_directory = "/run/shop"\n')
-    config = Config(read_entries(FILE), {"ACTORKIT_LOCK_DIRECTORY": ""})
-    assert config.settings(PostgresSettings(), "postgres").lock_directory == ""
 
 
 def test_nodes_and_workers_share_a_file(member):
@@ -186,10 +183,9 @@ def test_other_commands_take_the_journal_from_the_file(member):
         ('[sharding]\ncalls_max = "10.000"', "sharding.calls_max", "whole number"),
         ("[sharding]\ncalls_max = 10.000", "sharding.calls_max", "whole number"),
         ('[sharding]\nentities_max_bytes = "1 GB"', "sharding.entities_max_bytes", "64 MiB"),
-        ("postgres = { archive = { reads_max = 1.5 } }", "postgres.archive.reads_max", "whole number"),
+        ("postgres = { archive = { waiting_max = 1.5 } }", "postgres.archive.waiting_max", "whole number"),
         ("[workflows]\ninterruptions_max = 2", "workflows.interruptions_max", "at least 3"),
         ('[workflows]\npools = "all"', "workflows.pools", "auto, workers, local"),
-        ("[cluster]\nlease_s = 1", "cluster.lease_s", "a third"),
         ('[actors.supervision]\ndecider = "stop"', "actors.supervision.decider", "Python"),
     ],
 )
@@ -217,7 +213,7 @@ def test_invalid_toml_is_named_with_its_line(member, text):
         ("ACTORKIT_REMOTING", "9080"),
         ("ACTORKIT_SHARDING__CALLS_MAX", "1,000"),
         ("ACTORKIT_SHARDING__SHED_LOAD", "maybe"),
-        ("ACTORKIT_POSTGRES__ARCHIVE__READS_MAX", "-1"),
+        ("ACTORKIT_POSTGRES__ARCHIVE__WAITING_MAX", "-1"),
     ],
 )
 def test_a_wrong_variable_is_named(member, variable, value):
@@ -334,7 +330,7 @@ def test_a_file_that_cannot_be_read_is_named(member):
         ("sharding.entities_max_bytes", '"1.5Gi"', 3 << 29),
         ("persistence.snapshot_every_events", "0", 0),
         ("actors.handler_limit_s", '"none"', None),
-        ("remoting.wire.depth_max", "20", 20),
+        ("remoting.wire.message_max_bytes", "2_000_000", 2_000_000),
     ],
 )
 def test_a_value_means_the_same_in_the_file_and_in_a_variable(member, key, written, expected):
@@ -487,8 +483,8 @@ def test_the_highest_layer_gives_the_password(member, monkeypatch, text, variabl
         ("persistence.deadline_default_s = inf", "finite"),
         ("cluster.lease_s = inf", "finite"),
         ("persistence.deadline_default_s = 0", "above 0"),
-        ("sharding.acquire_timeout_s = 0", "above 0"),
-        ("sharding.due_poll_s = 0", "above 0"),
+        ("sharding.drain_timeout_s = 0", "above 0"),
+        ("readmodel.round_s = 0", "above 0"),
     ],
 )
 def test_a_value_that_cannot_do_what_it_says_is_refused(member, line, expected):
@@ -498,9 +494,23 @@ def test_a_value_that_cannot_do_what_it_says_is_refused(member, line, expected):
     assert expected in result.stderr
 
 
-def test_none_is_no_directory():
-    config = Config({}, {"ACTORKIT_POSTGRES__LOCK_DIRECTORY": "none"})
-    assert config.settings(PostgresSettings(), "postgres").lock_directory is None
+@pytest.mark.parametrize("table", ["remoting", "node.remoting"])
+def test_all_removed_settings_are_named_at_once(member, table):
+    text = f"{START}persistence.convoys = false\n[{table}]\nconnect_timeout_s = 9\n"
+    result = member(text, "--check", ACTORKIT_SQLITE__ARCHIVE__READS_MAX="2")
+    assert result.exit_code == 2
+    assert "no longer settings" in result.stderr
+    assert "actorkit.toml: persistence.convoys" in result.stderr
+    assert f"actorkit.toml: {table}.connect_timeout_s" in result.stderr
+    assert "ACTORKIT_SQLITE__ARCHIVE__READS_MAX" in result.stderr
+    assert "Did you mean" not in result.stderr
+
+
+def test_the_removed_directory_of_lock_files_names_its_variable(member):
+    """An empty value has turned the files off, so it must not count as unset."""
+    for result in (member(START + 'postgres.lock_directory = ""'), member(START, ACTORKIT_POSTGRES__LOCK_DIRECTORY="")):
+        assert result.exit_code == 2
+        assert "ACTORKIT_LOCK_DIRECTORY" in result.stderr
 
 
 def test_a_port_number_is_not_taken_for_a_variable_of_kubernetes(member):

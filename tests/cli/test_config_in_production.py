@@ -57,7 +57,7 @@ def project(tmp_path):
 
 def test_a_node_runs_the_tasks_and_projections_of_its_file(project):
     urls = 'journal = "sqlite:///shop.db"\ndatabase = "sqlite:///reports.db"\n'
-    (project / "actorkit.toml").write_text(NODE + urls + "[projection]\npoll_s = 0.01\n")
+    (project / "actorkit.toml").write_text(NODE + urls + "[projection]\nevents_max = 100\n")
 
     def rows():
         with closing(sqlite3.connect(project / "reports.db")) as reports:

@@ -27,6 +27,7 @@ from actorkit.sharding.settings import ShardingSettings
 from examples.capacity_service.process.command_line import cli
 from tests.cli.kit import command
 from tests.support.postgres import PostgresServer
+from tests.support.tuning import tuned
 
 
 async def test_members_and_shards_are_found_through_the_journal(tmp_path: Path) -> None:
@@ -245,7 +246,7 @@ class Box(PersistentActor[Post, Opened | Came], name="letter-box"):
 
 
 def boxes(tmp_path: Path) -> ActorSystem:
-    settings = SystemSettings(sharding=ShardingSettings(due_poll_s=0.1))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, due_poll_s=0.1))
     return ActorSystem(f"sqlite:///{tmp_path}/boxes.db", shards=4, settings=settings)
 
 

@@ -5,13 +5,14 @@ from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.memory import MemoryJournal
 from tests.cluster.village import now
+from tests.support.tuning import tuned
 
 
 def test_a_client_removes_no_member_before_the_lease_of_the_nodes_has_ended():
     now((store := MemoryJournal()).open(1))
 
     def member(name, *, client, **settings):
-        settings = ClusterSettings(**settings)
+        settings = tuned(ClusterSettings, **settings)
         return Membership(0, NodeId(name, "1"), name, owns=not client, labels={}, settings=settings, client=client)
 
     def beat(core, now_s):

@@ -67,6 +67,12 @@ PUBLIC_MODULES = (
 _DUNDERS = ("__call__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__", "__len__", "__getitem__")
 _INTERNAL = re.compile(r"\bInternal[.:]|\bFor\s+actorkit's\s+own\s+use\.")
 _START_S = 120.0
+
+
+def _is_constant_of_settings(cls, name):
+    return cls.__name__.endswith("Settings") and name not in inspect.signature(cls).parameters
+
+
 _opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -137,7 +143,7 @@ def _members(path, value):
             if isinstance(member, classmethod | staticmethod):
                 member = member.__func__
             is_public = not name.startswith(("_", "test_")) or name in (*_DUNDERS, "__init_subclass__")
-            if is_public:
+            if is_public and not _is_constant_of_settings(cls, name):
                 entry = _function(member) if inspect.isfunction(member) else _attribute(member)
                 if is_internal(docstrings.get(name)):
                     entry["internal"] = True

@@ -11,10 +11,11 @@ from actorkit import ActorSystem, Limit, Rule, Run, SystemSettings, Workers, ste
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.workflow.settings import WorkflowSettings
+from tests.support.tuning import tuned
 
 SHARDS = 2
 SETTINGS = SystemSettings(
-    cluster=ClusterSettings(lease_s=600, patience_s=600),
+    cluster=tuned(ClusterSettings, lease_s=600, patience_s=600),
     persistence=PersistenceSettings(deadline_default_s=60),
     workflows=WorkflowSettings(stop_timeout_s=0.1, pools="workers"),
 )

@@ -22,10 +22,11 @@ from actorkit import (
 )
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
+from tests.support.tuning import tuned
 
 SHARDS = 2
 SETTINGS = SystemSettings(
-    cluster=ClusterSettings(lease_s=600, patience_s=600),
+    cluster=tuned(ClusterSettings, lease_s=600, patience_s=600),
     persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=100),
 )
 

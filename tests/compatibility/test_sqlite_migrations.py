@@ -22,6 +22,7 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal, migrations
 from actorkit.persistence.records import decode_outcome
 from tests.compatibility.history import PROJECT, unpack_data
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -56,7 +57,7 @@ def copy_of(file):
 
 
 async def open_and_close(file, **settings):
-    journal = SqliteJournal(file, settings=SqliteSettings(**settings))
+    journal = SqliteJournal(file, settings=tuned(SqliteSettings, **settings))
     await journal.open(None)
     await journal.close()
 

@@ -13,13 +13,14 @@ from actorkit.workers import entity
 from actorkit.workers.listing import read_pool
 from actorkit.workflow.settings import WorkflowSettings
 from tests.costs.counting import counted_calls, counting_journal
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
 pool = Workers("counted-pool")
 SLOTS = 10
 JOBS = 5 * SLOTS
-SETTINGS = replace(ALONE, workflows=WorkflowSettings(pools="workers", waiting_in_memory_max=SLOTS))
+SETTINGS = replace(ALONE, workflows=tuned(WorkflowSettings, pools="workers", waiting_in_memory_max=SLOTS))
 ENTER, LEAVE = (f"actorkit.workers.entity.PoolEntity.{name}" for name in ("enter", "leave"))
 
 

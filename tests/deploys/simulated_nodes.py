@@ -14,6 +14,7 @@ from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from tests.deploys import releases, shop
 from tests.deploys.drill import SETTINGS, SHARDS
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 _MAY_REACH_OUTSIDE = (
@@ -25,7 +26,7 @@ _MAY_REACH_OUTSIDE = (
     __name__,
 )
 _STATEMENT_S = 0.000_5
-_RARE_POLLS = ProjectionSettings(poll_s=0.4)
+_RARE_POLLS = tuned(ProjectionSettings, poll_s=0.4)
 """The SQL of each batch takes most of the real time of a simulation."""
 
 

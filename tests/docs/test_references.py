@@ -1,5 +1,6 @@
 """The generated references are complete, and the hand-written pages name only things that exist."""
 
+import ast
 import asyncio
 import dataclasses
 import importlib
@@ -14,6 +15,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 import actorkit
 from actorkit import ActorSystem, SystemSettings
 from actorkit.cli.main import main
+from actorkit.http import ApiSettings
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
@@ -59,6 +61,23 @@ def test_every_setting_is_listed_with_its_default_and_meaning():
     named = {each for text in CURRENT.values() for each in re.findall(r"`(\w+Settings)\.(\w+)`", text)}
     assert named
     assert named - rows.keys() == set()
+
+
+def test_the_manual_or_an_error_names_every_setting():
+    """Make any other value a constant."""
+    texts = list(CURRENT.values())
+    for file in (PROJECT / "actorkit").rglob("*.py"):
+        nodes = list(ast.walk(ast.parse(file.read_text())))
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        texts += [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+    text = "\n".join(texts)
+    unnamed = []
+    for root in (SystemSettings(), SqliteSettings(), PostgresSettings(), ProjectionSettings(), ApiSettings()):
+        for cls, name, value in defaults(root):
+            is_group = type(value).__name__.endswith("Settings")
+            if not is_group and not re.search(rf"({cls}\.|(?<!Settings\.)\b){name}\b", text):
+                unnamed.append(f"{cls}.{name}")
+    assert unnamed == []
 
 
 def test_no_setting_that_a_guide_names_is_under_tuning():

@@ -6,6 +6,7 @@ from actorkit import ActorSystem
 from actorkit.http import ApiSettings
 from tests.http.servers import client_of, with_aiohttp, with_uvicorn
 from tests.http.shop import shop_api
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -28,7 +29,7 @@ async def serve(server, system):
     async with AsyncExitStack() as stack:
 
         async def serve(system=system, **options):
-            options.setdefault("settings", ApiSettings(wait_max_s=PATIENCE_S, catch_up_s=PATIENCE_S))
+            options.setdefault("settings", tuned(ApiSettings, wait_max_s=PATIENCE_S, catch_up_s=PATIENCE_S))
             base = await stack.enter_async_context(server(shop_api(system, **options)))
             return await stack.enter_async_context(client_of(base))
 

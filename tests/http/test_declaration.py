@@ -16,6 +16,7 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.http import Allow, Api, ApiSettings
 from tests.http.servers import client_of, ids, uvicorn_of, with_aiohttp
 from tests.http.shop import Approval, Cart, Faulty, Items, Put, call_bank, checkout, shop_api
+from tests.support.tuning import tuned
 
 T = TypeVar("T")
 
@@ -64,7 +65,7 @@ def test_mistakes_in_the_options_are_refused():
     with pytest.raises(ConfigurationError, match="statuses"):
         api_of(statuses={"sold-out": 200})
     with pytest.raises(ConfigurationError, match="page_max"):
-        ApiSettings(page_max=0)
+        tuned(ApiSettings, page_max=0)
     with pytest.raises(ConfigurationError, match=r"Cart\.rows"):
         shop_api(Client("sqlite:///unused.db"))
     with pytest.raises(DeclarationError, match="presences"):
@@ -207,7 +208,9 @@ async def unmounted(api):
 @pytest.mark.parametrize("server", [with_aiohttp, pytest.param(unmounted, marks=pytest.mark.long)])
 async def test_schemathesis_finds_no_server_error_and_no_answer_outside_the_schema(serve, tmp_path):
     cart = [Cart.put, Cart.put_one, Cart.read, Cart.quote, Cart.echo, Cart.rows]
-    http = await serve(entities={Cart: cart}, workflows={checkout: [Approval]}, settings=ApiSettings(wait_max_s=0.01))
+    http = await serve(
+        entities={Cart: cart}, workflows={checkout: [Approval]}, settings=tuned(ApiSettings, wait_max_s=0.01)
+    )
     await http.post("/cart/1/put", json={"item": "fig"})
     checks = (
         "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,"

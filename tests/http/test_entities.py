@@ -16,6 +16,7 @@ from actorkit.http import Allow, ApiSettings
 from actorkit.http.inputs import Arguments
 from tests.http.servers import on_both, problem
 from tests.http.shop import SECRET, Approval, Cart, Faulty, Gift, Line, checkout
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json"}
@@ -235,7 +236,7 @@ async def test_a_decimal_must_be_finite(http):
 
 @on_both
 async def test_the_size_and_depth_of_a_body_are_limited(serve):
-    http = await serve(settings=ApiSettings(body_max_bytes=30, depth_max=3))
+    http = await serve(settings=tuned(ApiSettings, body_max_bytes=30, depth_max=3))
     assert (await http.post("/cart/1/echo", json={"value": [[1]]})).json() == [[1]]
     assert problem(await http.post("/cart/1/echo", json={"value": [[[1]]]}))[0] == 400
     assert (await http.post("/cart/1/echo", content=b"{}".ljust(30), headers=JSON)).status_code == 200
@@ -258,7 +259,7 @@ async def send_head(http):
 
 @on_both
 async def test_a_slow_body_times_out(serve):
-    reader, writer = await send_head(await serve(settings=ApiSettings(body_timeout_s=0.02)))
+    reader, writer = await send_head(await serve(settings=tuned(ApiSettings, body_timeout_s=0.02)))
     assert b" 408 " in await reader.readline()
     writer.close()
 
@@ -344,7 +345,7 @@ async def test_a_client_serves_entities_and_runs(serve, tmp_path):
 @pytest.mark.slow
 async def test_a_request_gets_an_answer_when_its_client_is_closed(serve, tmp_path):
     client = Client(lambda: ActorSystem(f"sqlite:///{tmp_path}/shop.db", shards=1))
-    http = await serve(client, entities={}, settings=ApiSettings(wait_max_s=1000))
+    http = await serve(client, entities={}, settings=tuned(ApiSettings, wait_max_s=1000))
     await http.post("/checkout/1/start", json={"cents": 5})
     result = asyncio.create_task(http.get("/checkout/1/result"))
     await until(lambda: asyncio.to_thread(client.run, lambda system: bool(system.runner.ends._waiting)))

@@ -13,6 +13,7 @@ from tests.http.servers import next_page, on_both, problem, stream
 from tests.http.shop import Address, Put, shop_api
 from tests.sharding.retention.docks import Dock, Rented, station
 from tests.sharding.retention.kit import MovableClock
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 
@@ -122,7 +123,9 @@ async def test_a_stream_is_authorized_limited_and_ended_when_the_permission_ends
     def authorize(call):
         return (call.kind, call.target, call.id) in allowed and Allow("ann")
 
-    http = await serve(authorize=authorize, settings=ApiSettings(reauthorize_s=0.01, user_streams_max=1), **LISTED)
+    http = await serve(
+        authorize=authorize, settings=tuned(ApiSettings, reauthorize_s=0.01, user_streams_max=1), **LISTED
+    )
     assert problem(await http.get("/room/2/events")) == (403, "forbidden")
     async with stream(http, "/room/1/events") as (_, lines):
         assert problem(await http.get("/room/1/events")) == (429, "overloaded")

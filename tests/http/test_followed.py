@@ -12,6 +12,7 @@ from actorkit.errors import DeclarationError
 from actorkit.http import Allow, ApiSettings
 from tests.http.servers import client_of, next_page, on_both, problem, stream
 from tests.http.shop import Address, shop_api
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 gone = []
@@ -101,7 +102,7 @@ async def test_arguments_are_checked_and_authorize_sees_what_the_query_gets(serv
 @on_both
 async def test_a_withdrawn_authorization_ends_the_stream(serve):
     allowed = [Allow("ann")]
-    http = await serve(**LISTED, authorize=lambda _: allowed[-1], settings=ApiSettings(reauthorize_s=0.05))
+    http = await serve(**LISTED, authorize=lambda _: allowed[-1], settings=tuned(ApiSettings, reauthorize_s=0.05))
     async with stream(http, "/match/m/score?name=ann") as (_, lines):
         await next_page(lines)
         allowed.append(None)

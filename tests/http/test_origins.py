@@ -13,6 +13,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.http import Allow, ApiSettings
 from tests.http.servers import on_both, stream
 from tests.http.shop import Cart, Put, shop_api
+from tests.support.tuning import tuned
 
 SHOP = "https://shop.example"
 ALLOWED = "Access-Control-Allow-Origin"
@@ -122,7 +123,7 @@ async def test_a_browser_writes_and_follows_from_another_origin(system):
 
     async with RawTestServer(home) as listed, RawTestServer(home) as unlisted, chromium() as browser:
         origin = str(listed.make_url("/"))
-        settings = ApiSettings(stream_lifetime_s=0.2, heartbeat_s=0.05)
+        settings = tuned(ApiSettings, stream_lifetime_s=0.2, heartbeat_s=0.05)
         api = shop_api(system, authorize, events={Cart: [Put]}, origins=[origin], settings=settings)
         server = ApiServer(api, system)
         server.bind("127.0.0.1:0")

@@ -8,6 +8,7 @@ from actorkit import Run, RunReference, Unavailable, workflow
 from actorkit.http import ApiSettings
 from tests.http.servers import on_both, problem
 from tests.http.shop import SECRET, Approval, checkout
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,7 @@ async def test_a_request_is_answered_once_for_its_key(http):
 
 
 async def test_waits_are_bounded(serve):
-    http = await serve(settings=ApiSettings(wait_max_s=0.02))
+    http = await serve(settings=tuned(ApiSettings, wait_max_s=0.02))
     await http.post("/checkout/o-1/start", json={"cents": 100})
     assert (await http.get("/checkout/o-1/result")).status_code == 202
     for wait_s in ("1", "-1", "nan"):

@@ -14,6 +14,7 @@ from tests.docs.pages import text_of
 from tests.node.console.kit import chromium
 from tests.support.crowds import Order, Placed
 from tests.support.nginx import nginx
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -54,7 +55,7 @@ async def serving(system, port, **settings):
         return web.Response(text=f"<script>{script}</script>", content_type="text/html")
 
     events = {Topic: [Topic.messages], Order: [Placed]}
-    api = Api(system, events=events, authorize=lambda call: Allow(), settings=ApiSettings(**settings))
+    api = Api(system, events=events, authorize=lambda call: Allow(), settings=tuned(ApiSettings, **settings))
     app = web.Application()
     app.router.add_get("/{name}", page)
     app.add_subapp("/rpc", api.aiohttp())

@@ -16,6 +16,7 @@ from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.readmodel import Query, before, one_of
 from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
 from tests.http.shop import Cart, Row, shop_api
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -156,7 +157,7 @@ async def test_a_token_does_not_reveal_which_entity_of_another_user_has_no_value
 
 @pytest.mark.slow
 async def test_a_page_and_a_stream_say_whether_the_view_is_incomplete(serve, monkeypatch):
-    http = await serve(settings=ApiSettings(heartbeat_s=0.01))
+    http = await serve(settings=tuned(ApiSettings, heartbeat_s=0.01))
     monkeypatch.setattr(View, "incomplete", "a value cannot be decoded")
     assert (await http.get("/cart/rows")).json() == {"entries": [], "next": None, "incomplete": True}
     async with stream(http, "/cart/rows") as (_, lines):
@@ -192,7 +193,7 @@ async def test_a_presence_is_served_like_a_view(serve, system):
 
 @pytest.mark.slow
 async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
-    http = await serve(authorize=own_rows, settings=ApiSettings(heartbeat_s=0.01))
+    http = await serve(authorize=own_rows, settings=tuned(ApiSettings, heartbeat_s=0.01))
     async with stream(http, "/cart/rows?order_by=-itemCount") as (response, lines):
         assert response.headers["Content-Type"] == "text/event-stream"
         assert response.headers["Cache-Control"] == "no-store"
@@ -209,7 +210,7 @@ async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
 )
 async def test_a_stream_ends_when_its_authorization_changes(serve, later):
     answers = [later, *(Allow("ann", {"owner": one_of(["ann", "cy"])}) for _ in range(2))]
-    http = await serve(authorize=lambda call: answers.pop(), settings=ApiSettings(reauthorize_s=0.01))
+    http = await serve(authorize=lambda call: answers.pop(), settings=tuned(ApiSettings, reauthorize_s=0.01))
     async with stream(http, "/cart/rows") as (_, lines):
         assert await next_page(lines)
         assert await next_page(lines) is None
@@ -238,7 +239,9 @@ async def test_a_stream_ends_with_its_system(http, system):
 async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(serve, monkeypatch):
     monkeypatch.setattr(aiohttp_app, "POLL_S", 0.01)
     monkeypatch.setattr(asgi, "POLL_S", 0.01)
-    http = await serve(settings=ApiSettings(streams_max=2, user_streams_max=1, heartbeat_s=1e4, reauthorize_s=1e4))
+    http = await serve(
+        settings=tuned(ApiSettings, streams_max=2, user_streams_max=1, heartbeat_s=1e4, reauthorize_s=1e4)
+    )
 
     async def is_admitted(user):
         async with stream(http, "/cart/rows", **{"X-User": user}) as (response, _):
@@ -262,7 +265,7 @@ async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, syst
         kinds.append(call.kind)
         return Allow("ann")
 
-    api = shop_api(system, authorize, settings=ApiSettings(wait_max_s=10 * PATIENCE_S))
+    api = shop_api(system, authorize, settings=tuned(ApiSettings, wait_max_s=10 * PATIENCE_S))
     async with asyncio.timeout(PATIENCE_S), AsyncExitStack() as clients:
         async with server(api) as base:
             http = await clients.enter_async_context(client_of(base))
@@ -283,7 +286,9 @@ async def test_a_client_that_does_not_read_loses_its_stream_and_does_not_keep_th
     for number in range(100):
         online.set(system, str(number), Seen("x" * 60_000), ttl_s=1e4)
     answers = [None, Allow("ann")]
-    api = shop_api(system, lambda call: answers.pop(), presences=[online], settings=ApiSettings(reauthorize_s=0.01))
+    api = shop_api(
+        system, lambda call: answers.pop(), presences=[online], settings=tuned(ApiSettings, reauthorize_s=0.01)
+    )
     loop = asyncio.get_running_loop()
     with socket.socket() as client:
         client.setblocking(False)

@@ -14,6 +14,7 @@ from actorkit.journal.records import Append, Appended
 from actorkit.journal.settings import WriterSettings
 from actorkit.journal.writer import GroupCommit
 from actorkit.testing.simulation.loop import SimulatedLoop
+from tests.support.tuning import tuned
 
 
 def append(shard, number=0, *, is_joined=False):
@@ -198,7 +199,7 @@ def test_each_shard_sees_its_appends_in_order_and_one_commit_at_a_time(bursts, b
     results = []
 
     async def story():
-        writer = GroupCommit(store, settings=WriterSettings(batch_max_appends=batch_max, close_timeout_s=60))
+        writer = GroupCommit(store, settings=tuned(WriterSettings, batch_max_appends=batch_max, close_timeout_s=60))
         for pause_s, runs in bursts:
             await asyncio.sleep(pause_s)
             for shard, length in runs:

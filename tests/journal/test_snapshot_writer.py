@@ -8,6 +8,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import StoredSnapshot
 from actorkit.persistence.recovering.snapshot_writer import SnapshotWriter
 from actorkit.persistence.settings import PersistenceSettings
+from tests.support.tuning import tuned
 
 
 class FailingStore(MemoryJournal):
@@ -31,7 +32,7 @@ async def saved(store: FailingStore, monkeypatch) -> tuple[SnapshotWriter, list[
     monkeypatch.setattr("actorkit.persistence.recovering.snapshot_writer._GATHER_S", 0)
     await store.open(4)
     fatal: list[JournalFailed] = []
-    writer = SnapshotWriter(store, PersistenceSettings(snapshots_keep=1), fatal=fatal.append)
+    writer = SnapshotWriter(store, tuned(PersistenceSettings, snapshots_keep=1), fatal=fatal.append)
     for name in "abc":
         writer.save(StoredSnapshot(f"pool/{name}", 1, 1, b""), SimpleNamespace(number=0, epoch=1))
     while not writer.is_idle:

@@ -14,6 +14,7 @@ from actorkit.journal.settings import PostgresSettings
 from tests.partitions import life_cycle
 from tests.partitions.operated import SHARDS, Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in, outage
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -278,7 +279,7 @@ async def probed(partition):
 async def test_a_process_keeps_no_connection_to_a_partition_that_it_has_stopped_using(postgres, monkeypatch):
     monkeypatch.setattr("actorkit._base.postgres.pool._TICK_S", 0.01)
     urls = life_cycle.created(postgres, postgres)
-    async with life_cycle.opened(urls[0], settings=PostgresSettings(idle_timeout_s=0.05)) as store:
+    async with life_cycle.opened(urls[0], settings=tuned(PostgresSettings, idle_timeout_s=0.05)) as store:
         pool = router_of(store).partitions.all[1].store.pool
         for position in (1, 2):
             assert await life_cycle.write(store, 1, key=str(position), outcome=b"o") == position

@@ -21,6 +21,7 @@ from actorkit.persistence.handling.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.forwarding import ForwardingStore
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 
@@ -86,11 +87,11 @@ class Counting(ForwardingStore):
 
 def node(store, entity=Diary, **persistence):
     settings = SystemSettings(
-        persistence=PersistenceSettings(deadline_default_s=200, **persistence),
+        persistence=tuned(PersistenceSettings, deadline_default_s=200, **persistence),
         sharding=ShardingSettings(shed_load=False),
         cluster=ClusterSettings(lease_s=60),
         # Without load shedding, a burst makes a commit of 400,000 events, which times out on a busy machine.
-        writer=WriterSettings(batch_max_appends=1_000),
+        writer=tuned(WriterSettings, batch_max_appends=1_000),
     )
     return ActorSystem(store, entities=[entity], settings=settings)
 

@@ -21,6 +21,7 @@ from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import NO_TRACE, Call
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
+from tests.support.tuning import tuned
 from tests.support.waiting import spin_until
 
 __all__ = [
@@ -294,8 +295,8 @@ def settings(**changes: Any) -> SystemSettings:
     changes = {"append_timeout_s": 0.5, "drain_timeout_s": 1.0, **changes}
     chosen: dict[str, Any] = {}
     for part, cls in parts.items():
-        mine = {name: changes.pop(name) for name in cls.__struct_fields__ if name in changes}
-        chosen[part] = cls(**mine)
+        mine = {name: changes.pop(name) for name in list(changes) if hasattr(cls, name)}
+        chosen[part] = tuned(cls, **mine)
     assert not changes, f"no such settings: {changes}"
     return SystemSettings(**chosen)
 

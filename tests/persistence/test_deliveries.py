@@ -19,6 +19,7 @@ from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.testing.systems import ALONE
 from tests.persistence.kit import start, take_over, turns
 from tests.simulation.errands import Porter
+from tests.support.tuning import tuned
 
 
 async def diary(system: ActorSystem, id: str) -> list[tuple[str, str, int]]:
@@ -200,7 +201,7 @@ async def test_no_message_overtakes_one_that_led_to_no_event_and_whose_append_is
     actor_system: ActorSystems, refuses: bool
 ) -> None:
     journal = FaultyJournal(MemoryJournal())
-    settings = msgspec.structs.replace(ALONE, writer=WriterSettings(batch_max_appends=1))
+    settings = msgspec.structs.replace(ALONE, writer=tuned(WriterSettings, batch_max_appends=1))
     first = await actor_system(Picky, journal=journal, settings=settings)
     journal.on_append = lambda batch: BatchFault.UNAVAILABLE if batch[0].settles and not batch[0].events else None
     await first.get(Picky, "a").send_to("b", refuses)

@@ -18,9 +18,10 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.recovering import first_replays, snapshot_audit
 from actorkit.persistence.recovering.snapshots import SnapshotBody
 from actorkit.persistence.settings import PersistenceSettings
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
-SETTINGS = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=200, recovery_page_events=500))
+SETTINGS = SystemSettings(persistence=tuned(PersistenceSettings, snapshot_every_events=200, recovery_page_events=500))
 STREAM = "replayed-ledger/a"
 SMALL = 300
 LARGE = 6_000

@@ -17,6 +17,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from tests.persistence.actors import Account
 from tests.persistence.kit import sent, start, stored_in_doubt
 from tests.persistence.many_keys import SlowJournal, put, put_all
+from tests.support.tuning import tuned
 from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.thorough
@@ -58,7 +59,7 @@ async def put_new(account, name, count=LOAD_AFTER_LOOK_UPS):
 def test_a_filter_agrees_with_a_set(steps, keys_max):
     """A step is one key, a page of keys, or the size of a page. Only a dropped filter may know less than the set."""
     memory = SimpleNamespace(keys_bytes=0, keys_max_bytes=1 << 20)
-    key_filter = KeyFilter(PersistenceSettings(keys_in_memory=keys_max), memory)
+    key_filter = KeyFilter(tuned(PersistenceSettings, keys_in_memory=keys_max), memory)
     key_filter.begin(0)
     added = []
     for step in steps:

@@ -16,6 +16,7 @@ from actorkit._base.serialization.comparison import find_difference
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.settings import PersistenceSettings
 from tests.persistence.kit import Nodes, ScriptedJournal
+from tests.support.tuning import tuned
 from tests.support.waiting import spin_until, until
 
 
@@ -328,7 +329,7 @@ def test_the_default_settings_are_plain_values():
 @pytest.mark.parametrize(("options", "are_early"), [({}, True), ({"snapshot_every_events": 999}, False)])
 async def test_pickled_settings_keep_their_snapshot_interval(actor_system, options, are_early):
     """Settings are pickled on their way to a spawned process."""
-    settings = SystemSettings(persistence=PersistenceSettings(calls_max=77, **options))
+    settings = SystemSettings(persistence=tuned(PersistenceSettings, calls_max=77, **options))
     received = pickle.loads(pickle.dumps(settings))
     assert received == settings
     system = await actor_system(settings=received)

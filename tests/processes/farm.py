@@ -34,9 +34,9 @@ class Farm:
         self.directory, self.url, self.processes = directory, url, {}
         self._node_settings = {
             "ACTORKIT_CLUSTER__LEASE_S": str(lease_s),
-            "ACTORKIT_CLUSTER__PATIENCE_S": str(lease_s),
             "ACTORKIT_WORKFLOWS__INTERRUPTIONS_MAX": str(interruptions_max),
         }
+        self._patience = f"import actorkit; actorkit.ClusterSettings.patience_s = {lease_s}; "
         self._places = places or {}
         (directory / "starts").touch()
 
@@ -65,7 +65,7 @@ class Farm:
         if name.startswith("w"):
             command = [_COMMAND, "worker", "--serve=farm=2", "--grace-s=600"]
         else:
-            command = [_COMMAND, "node", f"--shards={SHARDS}"]
+            command = [self._patience + _COMMAND, "node", f"--shards={SHARDS}"]
             environment |= self._node_settings
         if place := self._places.get(name):
             command += ["--listen", place.remoting, *place.arguments]

@@ -13,6 +13,7 @@ import msgspec
 from actorkit import Event, PersistentActor, State, added, applies, command, downcasts, field, query, run, upcasts
 from actorkit.sharding.settings import ShardingSettings
 from tests.processes.wallets import arguments, serve
+from tests.support.tuning import tuned
 
 __all__ = ["purse_of"]
 
@@ -159,4 +160,4 @@ if __name__ == "__main__":
     parser = arguments()
     parser.add_argument("--release", type=int, required=True)
     options = parser.parse_args()
-    run(serve(options, purse_of(options.release), ShardingSettings(entities_max=12, due_poll_s=TRIED_AGAIN_S)))
+    run(serve(options, purse_of(options.release), tuned(ShardingSettings, entities_max=12, due_poll_s=TRIED_AGAIN_S)))

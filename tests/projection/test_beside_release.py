@@ -17,12 +17,13 @@ from actorkit.projection import Projections, Table, child_key, key, on
 from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.old_release]
 
 PATIENT = SystemSettings(
-    cluster=ClusterSettings(lease_s=600, patience_s=600), persistence=PersistenceSettings(deadline_default_s=60)
+    cluster=tuned(ClusterSettings, lease_s=600, patience_s=600), persistence=PersistenceSettings(deadline_default_s=60)
 )
 OLD = """
 import asyncio, sys

@@ -17,6 +17,7 @@ from actorkit.projection.running import calls, sink
 from actorkit.projection.tools import watching
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.broker import Broker
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.verifies("P8")]
@@ -132,7 +133,7 @@ async def test_an_overtaken_entity_counts_as_lag_and_is_no_problem(system, datab
         await until(lambda: mails.sent["quick"])
     answered = asyncio.Event()
     mails.wait = lambda *_: answered.wait()
-    async with Projections(system, database, [mails], settings=ProjectionSettings(letters_max=1)) as sinks:
+    async with Projections(system, database, [mails], settings=tuned(ProjectionSettings, letters_max=1)) as sinks:
         assert await sinks.problem(mails, deadline_s=0) == ""
         assert gauge("put_aside") == 0
         assert [row.dead_letters for row in await list_projections(sinks.engine)] == [0]
@@ -169,7 +170,9 @@ async def test_a_cancelled_call_is_logged_even_if_nobody_asks_about_its_shard_me
     mails = Mails(taking(PATIENCE_S))
     await put(system, "slow", [0])
     with capture_logs() as logs:
-        async with Projections(system, database, [mails], settings=ProjectionSettings(stop_timeout_s=0.01, poll_s=1)):
+        async with Projections(
+            system, database, [mails], settings=tuned(ProjectionSettings, stop_timeout_s=0.01, poll_s=1)
+        ):
             await until(lambda: mails.sent)
     assert [each["event"] for each in logs].count("projection.grace_over") == 1
 
@@ -268,7 +271,7 @@ async def test_a_rolling_restart_under_load_delivers_each_event_once_and_in_orde
             raise ConnectionError
 
     mails = Mails(wait)
-    settings = ProjectionSettings(events_max=rng.choice([7, 2000]), tell_at_once=4, again_s=0.01)
+    settings = tuned(ProjectionSettings, events_max=rng.choice([7, 2000]), tell_at_once=4, again_s=0.01)
     expected = defaultdict(list)
     nodes = []
 

@@ -14,6 +14,7 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, on
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.orders import Bill, History, Order, Ordered, Paid, Sales
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 
@@ -129,7 +130,7 @@ class Notices(AtLeastOnce, name="notices"):
 @pytest.mark.slow
 @pytest.mark.heavy_cases("sqlite")
 async def test_others_are_told_at_least_once_in_order_and_from_now_on(tmp_path: Path, url: str) -> None:
-    settings = ProjectionSettings(again_s=0.1)
+    settings = tuned(ProjectionSettings, again_s=0.1)
     async with ActorSystem(f"sqlite:///{tmp_path}/sales.db") as system:
         await system.get(Order, "old").place("ann", 1)
         notices = Notices()

@@ -14,6 +14,7 @@ from actorkit.projection.database.kept import STATE, listed_events
 from actorkit.projection.running import sink_events
 from tests.projection.boxes import Box, Other, Put
 from tests.projection.pools import Pool, Reserved
+from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.thorough
@@ -76,7 +77,7 @@ async def test_a_release_that_drops_an_entity_need_not_import_it(system, sinks_u
         await system.get(Pool, "tea").reserve(1)
         await sinks.caught_up(before, deadline_s=PATIENCE_S)
     monkeypatch.setattr(sink_events, "declared_types", lambda _: {})
-    settings = ProjectionSettings(letters_max=1)
+    settings = tuned(ProjectionSettings, letters_max=1)
     async with Projections(system, sinks_url, [after := Puts(delivered)], settings=settings) as sinks:
         await system.get(Pool, "jam").reserve(1)
         await write(system, 1)

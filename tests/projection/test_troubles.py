@@ -25,6 +25,7 @@ from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Pro
 from actorkit.projection.database.kept import LETTER
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import SWITCH, Box, Other, Put, Sum, ask, is_soon
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -34,14 +35,14 @@ class Color(Enum):
     RED = "red"
 
 
-FAST = ProjectionSettings(again_s=0.1)
+FAST = tuned(ProjectionSettings, again_s=0.1)
 
 
 @pytest.mark.slow
 @pytest.mark.heavy_cases("postgresql")
 async def test_what_two_processes_take_up_again_counts_once(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/boxes.db"
-    settings = ProjectionSettings(events_max=4, again_s=0.5)
+    settings = tuned(ProjectionSettings, events_max=4, again_s=0.5)
     SWITCH["is_broken"] = True
     async with (
         ActorSystem(journal) as system,
@@ -159,7 +160,7 @@ async def test_nobody_waits_for_a_receiver_that_hangs_but_its_own_entity(tmp_pat
             await asyncio.sleep(3.0)
             raise ConnectionError
 
-    settings = ProjectionSettings(again_s=0.1, tell_at_once=2)
+    settings = tuned(ProjectionSettings, again_s=0.1, tell_at_once=2)
     tells = Tells(hang)
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system,
@@ -194,7 +195,7 @@ async def test_what_waited_while_something_else_was_told_is_told_next(tmp_path: 
 
     async with ActorSystem(journal, shards=1) as system:
         one, other = Tells(delay), Tells(delay)
-        async with Projections(system, database, [one], settings=ProjectionSettings(again_s=3600)) as boxes:
+        async with Projections(system, database, [one], settings=tuned(ProjectionSettings, again_s=3600)) as boxes:
             await system.get(Box, "e").put(1, "broken")
             await boxes.caught_up(one)
             await asyncio.gather(system.get(Box, "s").put(1, "slow"), system.get(Box, "e").put(2))
@@ -270,7 +271,7 @@ async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: P
 @pytest.mark.heavy
 async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_are_fewer(tmp_path: Path) -> None:
     SWITCH["is_broken"] = True
-    settings = ProjectionSettings(letters_max=3, again_s=0.1)
+    settings = tuned(ProjectionSettings, letters_max=3, again_s=0.1)
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system,
         Projections(system, f"sqlite:///{tmp_path}/t.db", [Sum], settings=settings) as boxes,
@@ -398,7 +399,7 @@ async def test_the_event_that_spoils_a_row_is_found_without_trying_each(tmp_path
         for what in ("good", "bad"):
             await system.get(Box, "a").put(1, what)
         await asyncio.gather(*(system.get(Box, "a").put(1) for _ in range(1_000)))
-        async with Projections(system, database, [Spoilt], settings=ProjectionSettings(again_s=3600)) as boxes:
+        async with Projections(system, database, [Spoilt], settings=tuned(ProjectionSettings, again_s=3600)) as boxes:
             await boxes.caught_up(Spoilt)
             async with boxes.engine.connect() as db:
                 assert [row.sequence for row in await db.execute(sa.select(LETTER))] == [2]

@@ -14,10 +14,11 @@ from actorkit.projection.database.kept import CURSOR
 from actorkit.projection.database.progress import Progress
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 PATIENCE_S = 60
-EAGER = ProjectionSettings(poll_s=0.01)
+EAGER = tuned(ProjectionSettings, poll_s=0.01)
 
 
 async def held(reports, token):

@@ -34,6 +34,7 @@ from tests.readmodel.shop import (
     stop,
 )
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -274,7 +275,7 @@ async def test_no_deleted_entity_comes_back_whatever_a_node_has_missed(simulated
 
 
 async def test_a_joining_node_gets_no_shard_before_it_has_copied_the_views(simulated_cluster):
-    slow_copies = SystemSettings(readmodel=ReadModelSettings(batch_bytes=8))
+    slow_copies = SystemSettings(readmodel=tuned(ReadModelSettings, batch_bytes=8))
     cluster = await simulated_cluster(Item, nodes=2, shards=4, settings=slow_copies)
     await stop(cluster, "node-2")
     await stock_all(cluster, IDS)
@@ -287,7 +288,7 @@ async def test_a_joining_node_gets_no_shard_before_it_has_copied_the_views(simul
 
 
 async def test_readers_with_write_tokens_do_not_delay_the_shards_of_a_joining_node(simulated_cluster):
-    slow_copies = SystemSettings(readmodel=ReadModelSettings(batch_bytes=8))
+    slow_copies = SystemSettings(readmodel=tuned(ReadModelSettings, batch_bytes=8))
     cluster = await simulated_cluster(Item, nodes=2, shards=32, settings=slow_copies)
     await stop(cluster, "node-2")
     await stock_all(cluster, IDS)  # Some shards stay empty. They move first, and the reader then asks their owner.
@@ -354,7 +355,7 @@ async def test_a_joining_node_gets_no_shards_during_a_long_second_pass(simulated
 
 
 async def test_a_copy_of_the_views_in_many_batches_has_no_pauses(simulated_cluster):
-    settings = SystemSettings(readmodel=ReadModelSettings(batch_bytes=1024))
+    settings = SystemSettings(readmodel=tuned(ReadModelSettings, batch_bytes=1024))
     cluster = await simulated_cluster(Item, nodes=2, shards=16, settings=settings)
     await settled(cluster)
     await stop(cluster, "node-2")

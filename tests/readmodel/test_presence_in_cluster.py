@@ -20,6 +20,7 @@ from actorkit.testing import SimulatedClusters
 from tests.readmodel.shop import Item, every, now, on, running, settled, start, stop
 from tests.readmodel.vans import inside, put, vans, view_of
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -80,7 +81,7 @@ async def test_entries_leave_with_their_node(simulated_cluster, end):
 @pytest.mark.parametrize("fault", ["partition", "pause"])
 @pytest.mark.parametrize("is_excluded", [False, True])
 async def test_entries_return_after_a_fault_unless_they_are_outdated(simulated_cluster, fault, is_excluded):
-    limits = ClusterSettings() if is_excluded else ClusterSettings(lease_s=90, patience_s=90)
+    limits = ClusterSettings() if is_excluded else tuned(ClusterSettings, lease_s=90, patience_s=90)
     cluster, a, b, c = await three_nodes(simulated_cluster, settings=SystemSettings(cluster=limits))
     put(a, "elsewhere", 1)
     await hold(c, "held", 1)

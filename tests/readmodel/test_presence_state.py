@@ -14,6 +14,7 @@ from actorkit.readmodel.presence_state import PresenceState
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.wire.frames import WireSettings
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -50,7 +51,7 @@ class World:
         self.by_data = {}
 
     def new_state(self, node):
-        return PresenceState(node, ReadModelSettings(batch_bytes=10), partial(self.show, node))
+        return PresenceState(node, tuned(ReadModelSettings, batch_bytes=10), partial(self.show, node))
 
     def show(self, node, name, key, write):
         self.shown[node].pop(key, None)
@@ -241,7 +242,7 @@ def test_a_removed_value_does_not_return_however_many_keys_have_ended(others, ex
 
 def test_a_batch_fits_into_a_message_whatever_the_settings(monkeypatch):
     monkeypatch.setattr(presence_state, "SLICE", 500)
-    state = PresenceState("a", ReadModelSettings(batch_bytes=1 << 30), lambda *_: None)
+    state = PresenceState("a", tuned(ReadModelSettings, batch_bytes=1 << 30), lambda *_: None)
     for number in range(40):
         state.set("p", str(number), bytes(65_000), 1, 60)
     assert len(msgspec.msgpack.encode(state.batch(state.connected("b")))) < WireSettings().message_max_bytes

@@ -21,6 +21,7 @@ from tests.partitions.lost_writes import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import IDS, Item, ItemInWords, ItemWithDouble, every, now, on, running, settled, start, stop
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 
 SLOW_FLUSH = SystemSettings(readmodel=ReadModelSettings(flush_s=0.2))
 """A read that does not wait is then certainly stale."""
@@ -412,7 +413,7 @@ async def test_a_session_reads_the_journal_only_until_its_doubtful_write_is_repe
 
 
 async def test_tokens_in_doubt_use_one_connection_and_do_not_wait_for_a_recorded_position(simulated_cluster):
-    settings = SystemSettings(readmodel=ReadModelSettings(position_s=1_000))
+    settings = SystemSettings(readmodel=tuned(ReadModelSettings, position_s=1_000))
     cluster = await simulated_cluster(Item, nodes=2, settings=settings)
     await settled(cluster)
     await stock(cluster, ["i0"])

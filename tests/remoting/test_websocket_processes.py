@@ -13,6 +13,7 @@ from actorkit.remoting import RemotingSettings
 from actorkit.remoting.events import Connected, Disconnected
 from tests.remoting.nodes import Note
 from tests.remoting.sockets import SocketNode, started
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -55,7 +56,7 @@ async def test_a_killed_peer_is_noticed_at_once_and_is_another_one_when_it_is_ba
 
 
 async def test_a_peer_that_stands_still_is_disconnected_and_goes_on_as_itself() -> None:
-    a = SocketNode("a", settings=RemotingSettings(heartbeat_s=0.1, idle_timeout_s=1.5))
+    a = SocketNode("a", settings=tuned(RemotingSettings, heartbeat_s=0.1, idle_timeout_s=1.5))
     async with started(a), other_process() as (process, address):
         a.remoting.send(address, Note(1))
         await until(lambda: a.heard)

@@ -20,11 +20,12 @@ from actorkit.wire.codec import Codec
 from actorkit.wire.frames import FrameKind, Sealer, handshake_frame
 from tests.remoting.nodes import SECRET, VERSION, Note
 from tests.remoting.sockets import SocketNode, knocking, started
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
-IMPATIENT = RemotingSettings(handshake_timeout_s=1.0)
+IMPATIENT = tuned(RemotingSettings, handshake_timeout_s=1.0)
 
 
 async def talks(first: SocketNode, second: SocketNode, *, within_s: float = 5.0) -> None:
@@ -163,7 +164,7 @@ async def test_slow_strangers_are_given_as_long_as_a_handshake_may_take() -> Non
 
 
 async def test_a_thousand_idle_connections_keep_no_member_out() -> None:
-    settings = RemotingSettings(connect_rate_per_s=10_000.0, connect_burst=10_000)
+    settings = tuned(RemotingSettings, connect_rate_per_s=10_000.0, connect_burst=10_000)
     victim, member, newcomer = SocketNode("victim", settings=settings), SocketNode("member"), SocketNode("newcomer")
     async with started(victim, member, newcomer):
         await talks(member, victim)
@@ -184,7 +185,7 @@ async def test_a_thousand_idle_connections_keep_no_member_out() -> None:
 
 
 async def test_a_host_that_knocks_too_often_is_turned_away_and_others_are_not() -> None:
-    settings = RemotingSettings(connect_rate_per_s=1.0, connect_burst=10)
+    settings = tuned(RemotingSettings, connect_rate_per_s=1.0, connect_burst=10)
     victim, member = SocketNode("victim", settings=settings), SocketNode("member")
     async with started(victim, member):
         for _ in range(50):
@@ -280,7 +281,7 @@ async def test_frames_injected_after_the_handshake_and_a_replay_of_it_all_do_not
 
 async def test_a_greeting_in_a_members_name_that_is_not_proved_has_no_effect() -> None:
     """Also not with the number of an attempt that the member has not made yet."""
-    patient = RemotingSettings(handshake_timeout_s=60.0)
+    patient = tuned(RemotingSettings, handshake_timeout_s=60.0)
     victim, member = SocketNode("victim", settings=patient), SocketNode("member")
     async with started(victim, member):
         await talks(member, victim)

@@ -15,9 +15,10 @@ from actorkit.wire.frames import FrameKind, Sealer, handshake_frame
 from tests.processes.ports import free_port
 from tests.remoting.nodes import SECRET, VERSION, Note
 from tests.remoting.sockets import SocketNode, knocking, started
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
-QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
+QUICK = tuned(RemotingSettings, heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
 
 
 @pytest.mark.parametrize("secret", [None, SECRET])
@@ -64,7 +65,7 @@ async def test_simultaneous_connections_of_many_nodes_leave_one_for_each_pair() 
 @pytest.mark.thorough
 async def test_nobody_there_is_told_and_sending_is_refused_until_the_next_attempt() -> None:
     # So long that a busy machine does not let the wait pass before anybody looks.
-    patient = RemotingSettings(heartbeat_s=0.05, backoff_min_s=2.0, backoff_max_s=2.0)
+    patient = tuned(RemotingSettings, heartbeat_s=0.05, backoff_min_s=2.0, backoff_max_s=2.0)
     a, b = SocketNode("a", settings=patient), SocketNode("b")
     async with started(a):
         async with started(b):
@@ -186,7 +187,7 @@ async def test_a_node_does_not_connect_to_itself() -> None:
 
 
 async def test_a_peer_that_takes_nothing_costs_no_more_than_its_outbox_and_is_disconnected() -> None:
-    settings = RemotingSettings(stalled_max_s=0.5, outbox_max_bytes=4 << 20, heartbeat_s=0.1)
+    settings = tuned(RemotingSettings, stalled_max_s=0.5, outbox_max_bytes=4 << 20, heartbeat_s=0.1)
     victim = SocketNode("victim", secret=None, settings=settings)
     async with started(victim), knocking(victim.remoting.address) as socket:
         hello = Hello(VERSION, VERSION, "deaf", "1", "127.0.0.1:1", False, bytes(32))

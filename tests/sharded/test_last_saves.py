@@ -9,6 +9,7 @@ from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.kit import LoopClock, outcome
 from tests.sharded.actors import IDLE_S, Probe, Shelf, details, forever, hooks, keep_items_on_shelves
 from tests.sharded.clusters import NODES, check_instances
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 
@@ -117,7 +118,7 @@ async def test_the_last_hooks_of_a_long_stop_can_call_an_actor_that_stopped_firs
 
     hooks["stopped"] = report
     # One shard at a time makes the stop as long as that of very many instances.
-    settings = SystemSettings(sharding=ShardingSettings(handoffs_max=1))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, handoffs_max=1))
     async with ActorSystem(shards=32, clock=LoopClock(), settings=settings) as system:
         await system.get(Probe, "sum").read()
         await activate(system, 100)

@@ -21,6 +21,7 @@ from tests.sharded.clusters import NODES
 from tests.sharded.rooms import Guests, Room
 from tests.sharded.stored_rooms import stored_ids
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 
 SOON = timedelta(seconds=1)
 
@@ -181,7 +182,7 @@ async def test_a_superseded_instance_sets_none(system):
 
 
 async def test_a_command_that_outlasts_the_deliverys_deadline_runs_once():
-    settings = SystemSettings(sharding=ShardingSettings(delivery_deadline_s=15))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, delivery_deadline_s=15))
     async with ActorSystem(shards=1, clock=LoopClock(), settings=settings) as system:
         room = await run_as_reminder(system, lambda actor: actor.state.items.append(1) or asyncio.sleep(45))
         assert await items_after(100, room) == [1]
@@ -213,7 +214,7 @@ async def test_a_command_that_keeps_failing_is_listed_and_can_be_retried(error, 
         tries.append(1)
         raise error
 
-    settings = SystemSettings(sharding=ShardingSettings(redelivery_max_s=1))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, redelivery_max_s=1))
     async with ActorSystem(shards=1, clock=LoopClock(), settings=settings) as system:
         room = await run_as_reminder(system, fail)
         await asyncio.sleep(20)

@@ -10,6 +10,7 @@ from actorkit.errors import CallError
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from actorkit.testing.simulation.store import StoreSettings
+from tests.support.tuning import tuned
 from tests.support.watching import never_watching
 
 COMMAND_S = 0.01
@@ -112,7 +113,7 @@ RECOVERY_S = EVENTS * EVENT_S
 # No snapshot is usable, as after a release that changes an @applies method.
 WITHOUT_SNAPSHOTS = SystemSettings(
     cluster=ClusterSettings(lease_s=30),
-    persistence=PersistenceSettings(snapshot_every_events=0, recovery_page_events=100, deadline_default_s=30),
+    persistence=tuned(PersistenceSettings, snapshot_every_events=0, recovery_page_events=100, deadline_default_s=30),
 )
 
 

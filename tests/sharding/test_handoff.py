@@ -8,8 +8,9 @@ import msgspec
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+from tests.support.tuning import tuned
 
-SETTINGS = ShardingSettings(handoffs_max=2)
+SETTINGS = tuned(ShardingSettings, handoffs_max=2)
 DRAIN_S = SETTINGS.handoff_drain_s
 
 
@@ -193,7 +194,7 @@ def test_the_shards_that_wait_their_turn_are_prepared_and_again_for_another_next
     prepared = []
     handoffs = Handoffs(
         shards,
-        settings=ShardingSettings(handoffs_max=2),
+        settings=tuned(ShardingSettings, handoffs_max=2),
         quiet=bool,
         prepare=lambda shard: prepared.append((shard, shard.belongs_to)),
     )

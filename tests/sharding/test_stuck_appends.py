@@ -15,6 +15,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.node.purses import Purse
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -24,7 +25,7 @@ DRAIN_S = 0.3
 @asynccontextmanager
 async def two(tmp_path: Path) -> AsyncGenerator[tuple[ActorSystem, ActorSystem, FaultyJournal]]:
     """Two nodes, and the way on which the first one reaches the store."""
-    settings = SystemSettings(sharding=ShardingSettings(handoff_drain_s=DRAIN_S))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, handoff_drain_s=DRAIN_S))
     journals = [FaultyJournal(SqliteJournal(tmp_path / "a.db")) for _ in range(2)]
     leaving, staying = (
         ActorSystem(

@@ -20,6 +20,7 @@ from tests.sharding.slow_world import (
     on,
     run,
 )
+from tests.support.tuning import tuned
 
 
 def leave_under_load(**sharding):
@@ -41,7 +42,7 @@ def leave_under_load(**sharding):
         assert staying.system.counters.events_replayed <= EVENTS + len(outcomes)
         return max(each.took_s for each in outcomes), left_s
 
-    return run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=ShardingSettings(**sharding)))
+    return run(story, nodes=2, settings=replace(WITHOUT_SNAPSHOTS, sharding=tuned(ShardingSettings, **sharding)))
 
 
 @pytest.mark.verifies("P8")

@@ -35,6 +35,7 @@ from tests.checkers.bounds import Reading
 from tests.checkers.read_model import Seen, check_converged, read_published
 from tests.simulation.accounts import Account, AccountModel, circulate, level_out
 from tests.simulation.notes import notes_left
+from tests.support.tuning import tuned
 
 __all__ = ["IMPATIENT", "Bank", "BankLoad", "Leg", "Request"]
 
@@ -87,18 +88,20 @@ class BankLoad(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         entities_max = self.accounts // 2 + 1
         return replace(
             _ROOMY,
-            persistence=replace(_ROOMY.persistence, snapshot_every_events=5, keys_in_memory=4, calls_max=12),
+            persistence=tuned(_ROOMY.persistence, snapshot_every_events=5, keys_in_memory=4, calls_max=12),
             writer=replace(_ROOMY.writer, queue_max_appends=4),
             sharding=replace(_ROOMY.sharding, entities_max=entities_max, passivate_after_s=0.2, deliveries_max=3),
         )
 
 
 _ROOMY: Final = SystemSettings(
-    persistence=PersistenceSettings(snapshot_every_events=20, recovery_page_events=30),
-    writer=WriterSettings(append_timeout_s=3.0, close_timeout_s=2.0),
-    sharding=ShardingSettings(drain_timeout_s=3.0, delivery_deadline_s=5.0, redelivery_first_s=0.2, due_poll_s=2.0),
+    persistence=tuned(PersistenceSettings, snapshot_every_events=20, recovery_page_events=30),
+    writer=tuned(WriterSettings, append_timeout_s=3.0, close_timeout_s=2.0),
+    sharding=tuned(
+        ShardingSettings, drain_timeout_s=3.0, delivery_deadline_s=5.0, redelivery_first_s=0.2, due_poll_s=2.0
+    ),
     readmodel=ReadModelSettings(flush_s=0.2, round_s=1.0),
-    workflows=WorkflowSettings(call_deadline_s=3.0, retry_max_s=1.0, linger_s=0.5),
+    workflows=tuned(WorkflowSettings, call_deadline_s=3.0, retry_max_s=1.0, linger_s=0.5),
 )
 
 

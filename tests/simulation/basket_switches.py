@@ -21,6 +21,7 @@ from actorkit.transactions.promises import PromiseKeeper
 from actorkit.transactions.work import Work
 from tests.simulation.bank_switches import BankSwitch
 from tests.simulation.baskets import BASKETS, BRIEF, CHECKOUTS
+from tests.support.tuning import tuned
 
 __all__ = ["BASKET_SWITCHES", "WRITE_ERRORS", "BasketSwitch"]
 
@@ -145,7 +146,7 @@ BASKET_SWITCHES: tuple[BasketSwitch, ...] = (
         "the writer puts an entity's appends into several commits",
         _joined_appends_are_split,
         WRITE_ERRORS,
-        replace(BRIEF, batch_max_appends=2),
+        tuned(BRIEF, batch_max_appends=2),
     ),
     BasketSwitch(
         "whole row",

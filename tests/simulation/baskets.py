@@ -33,6 +33,7 @@ from actorkit.transactions.verifying import verify_journal
 from tests.simulation.accounts import CENTS_MAX, Account, AccountModel, Balance, OutOfBounds
 from tests.simulation.bank import Bank, BankLoad, Leg, Request
 from tests.simulation.bank_trials import BankSimulation
+from tests.support.tuning import tuned
 from tests.transactions.consumer import Consumer
 
 __all__ = ["BASKETS", "BRIEF", "CALM_BASKETS", "CHECKOUTS", "KINDS", "BasketLoad", "Baskets", "rush_hour"]
@@ -170,7 +171,7 @@ class BasketLoad(BankLoad, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def system(self) -> SystemSettings:
         system = super().system
-        return replace(system, writer=replace(system.writer, batch_max_appends=self.batch_max_appends))
+        return replace(system, writer=tuned(system.writer, batch_max_appends=self.batch_max_appends))
 
 
 BRIEF: Final = BasketLoad(

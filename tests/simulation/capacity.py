@@ -21,6 +21,7 @@ from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.world import World
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
+from tests.support.tuning import tuned
 
 __all__ = ["Capacity", "CapacitySettings"]
 
@@ -39,7 +40,7 @@ class CapacitySettings(msgspec.Struct, frozen=True, kw_only=True):
     serve_again_s: float = 5.0
     """How long after healing, at most, every pool must be served again."""
     system: SystemSettings = SystemSettings(
-        persistence=PersistenceSettings(snapshot_every_events=20, keys_in_memory=16, recovery_page_events=30)
+        persistence=tuned(PersistenceSettings, snapshot_every_events=20, keys_in_memory=16, recovery_page_events=30)
     )
     store: StoreSettings = StoreSettings()
 

@@ -23,6 +23,7 @@ from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.world import World
 from tests.persistence.kit import sent
+from tests.support.tuning import tuned
 
 WINDOW_US = 1_500_000
 SECONDS = 8.0
@@ -59,7 +60,8 @@ class KeyRun:
 
     def __init__(self, seed: int) -> None:
         random = self._random = stream(seed, "keys")
-        self._settings = PersistenceSettings(
+        self._settings = tuned(
+            PersistenceSettings,
             keys_window_s=WINDOW_US / 1e6,
             keys_in_memory=random.choice([70, 1_000]),
             keys_of_all_max_bytes=random.choice([500, 10_000]),

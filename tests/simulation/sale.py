@@ -18,6 +18,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import CpuSettings, NodeSettings, World, spend_cpu
 from actorkit.testing.simulation.node import Node
 from actorkit.testing.simulation.randomness import stream
+from tests.support.tuning import tuned
 from tests.support.watching import never_watching
 
 __all__ = ["Attempt", "Sale", "peak_rate"]
@@ -91,7 +92,8 @@ _NODE: Final = NodeSettings(
     entities=[SalePool],
     shards=12,
     system=SystemSettings(
-        persistence=PersistenceSettings(
+        persistence=tuned(
+            PersistenceSettings,
             # The hot pool has a snapshot once it is stocked, and the small pools store some during the sale.
             snapshot_every_events=_STOCKINGS,
             # One ``Stocked`` stands for more events than a page holds by default.

@@ -18,13 +18,14 @@ from examples.capacity_service.checks.model import PoolModel
 from tests.simulation.capacity import Capacity, CapacitySettings
 from tests.simulation.errands import diaries
 from tests.simulation.trials import CAPACITY
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
 PROJECT = Path(__file__).parent.parent.parent
 SEEDS = 3
 BUSY = SystemSettings(
-    persistence=PersistenceSettings(snapshot_every_events=5, keys_in_memory=8, recovery_page_events=10),
+    persistence=tuned(PersistenceSettings, snapshot_every_events=5, keys_in_memory=8, recovery_page_events=10),
     sharding=ShardingSettings(entities_max=2, passivate_after_s=0.2),
 )
 """Entities leave memory all the time, so that much is read, and snapshots are stored."""

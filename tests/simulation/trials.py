@@ -39,6 +39,7 @@ from tests.simulation.hazards import Hazards, Meter
 from tests.simulation.judging import judge
 from tests.simulation.notes import notes_left
 from tests.simulation.transfers import Transfers
+from tests.support.tuning import tuned
 from tests.workflow.plans import Purse, play
 
 __all__ = ["CAPACITY", "HURRIED", "STREAMS", "CapacitySimulation", "Load"]
@@ -92,9 +93,7 @@ class _Run(Capacity):
             capacity=load.capacity,
             think_s=(0.0, load.think_max_s),
             store=load.store,
-            system=msgspec.structs.replace(
-                _SYSTEM, workflows=msgspec.structs.replace(_SYSTEM.workflows, runs_max=load.runs_max)
-            ),
+            system=msgspec.structs.replace(_SYSTEM, workflows=tuned(_SYSTEM.workflows, runs_max=load.runs_max)),
         )
         super().__init__(trial.seed, trial.plan, settings)
         self.load = load
@@ -189,14 +188,16 @@ class _Run(Capacity):
 
 
 _SYSTEM = SystemSettings(
-    persistence=PersistenceSettings(
+    persistence=tuned(
+        PersistenceSettings,
         snapshot_every_events=20,
         keys_in_memory=16,
         recovery_page_events=30,
         calls_max=_CALLS,
     ),
-    writer=WriterSettings(queue_max_appends=_QUEUE, append_timeout_s=3.0, close_timeout_s=2.0),
-    sharding=ShardingSettings(
+    writer=tuned(WriterSettings, queue_max_appends=_QUEUE, append_timeout_s=3.0, close_timeout_s=2.0),
+    sharding=tuned(
+        ShardingSettings,
         entities_max=_ENTITIES,
         passivate_after_s=2.0,
         drain_timeout_s=3.0,
@@ -205,7 +206,7 @@ _SYSTEM = SystemSettings(
         redelivery_first_s=0.2,
         due_poll_s=2.0,
     ),
-    workflows=WorkflowSettings(call_deadline_s=3.0, retry_max_s=1.0, linger_s=0.5),
+    workflows=tuned(WorkflowSettings, call_deadline_s=3.0, retry_max_s=1.0, linger_s=0.5),
 )
 _LIMITS = {
     "appends queued": _QUEUE,

@@ -14,8 +14,9 @@ import pytest
 from actorkit import ActorSystem
 from actorkit.cluster import ClusterSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
+from tests.support.tuning import tuned
 
-PATIENT = ClusterSettings(lease_s=60, patience_s=60)
+PATIENT = tuned(ClusterSettings, lease_s=60, patience_s=60)
 
 
 @contextmanager

@@ -36,6 +36,7 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.support.postgres import PostgresServer
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 from tests.system import application as app
 from tests.system.crashes import Fuse, Network, cut_off
@@ -53,12 +54,12 @@ _CLASSES = app.Shopper, app.ShopBasket, app.StampCard, app.Kiosk, app.Locker, Sc
 def _settings() -> SystemSettings:
     """No load on the machine may end a lease or a call. Only polling notices that the clock has skipped."""
     return SystemSettings(
-        cluster=ClusterSettings(lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
-        persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7, keys_in_memory=25),
-        sharding=ShardingSettings(
-            due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05
+        cluster=tuned(ClusterSettings, lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
+        persistence=tuned(PersistenceSettings, deadline_default_s=60, snapshot_every_events=7, keys_in_memory=25),
+        sharding=tuned(
+            ShardingSettings, due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05
         ),
-        workflows=WorkflowSettings(linger_s=0.02),
+        workflows=tuned(WorkflowSettings, linger_s=0.02),
     )
 
 

@@ -21,6 +21,7 @@ from actorkit.journal.archive import archive_journal
 from actorkit.projection import Projections
 from actorkit.sharded.stored_state import StoredState
 from tests.http.servers import client_of, next_page, stream, with_aiohttp
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 from tests.system import application as app
 from tests.system import checks
@@ -144,7 +145,7 @@ async def deposit_over_http(model: Model, real: Deployment, shopper: str) -> Non
     for number, node in enumerate(real.nodes):
         await until(lambda node=node: not node.system.read_model.not_ready)
         listed = {app.Shopper: [app.Shopper.deposit, app.Shopper.balance]}
-        settings = ApiSettings(catch_up_s=PATIENCE_S)
+        settings = tuned(ApiSettings, catch_up_s=PATIENCE_S)
         api = Api(node.system, entities=listed, authorize=lambda call: Allow(shopper), settings=settings)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop") as http:
             if number:

@@ -7,9 +7,10 @@ from actorkit.projection.logs.causal import CausalReader
 from actorkit.projection.logs.cursors import Cursor
 from actorkit.transactions.verifying import verify_journal
 from tests.projection.boxes import ask
+from tests.support.tuning import tuned
 from tests.transactions.ledger import Ledger
 
-SMALL = ProjectionSettings(events_max=3, poll_s=0.005)
+SMALL = tuned(ProjectionSettings, events_max=3, poll_s=0.005)
 EVENTS = "SELECT pocket, version, cents FROM ledger ORDER BY n"
 
 

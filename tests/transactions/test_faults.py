@@ -16,6 +16,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
 from actorkit.transactions.holds import Holds
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
 
@@ -173,7 +174,7 @@ async def test_no_command_overtakes_a_lost_promise_without_events(actor_system):
 @pytest.mark.parametrize(("limit", "fault"), [("keys_window_s", "UNCERTAIN_STORED"), ("keys_max", "UNCERTAIN_LOST")])
 async def test_the_limits_on_keys_do_not_affect_a_resent_transaction_without_a_key(actor_system, limit, fault):
     journal = FaultyJournal(MemoryJournal())
-    settings = replace(ALONE, persistence=PersistenceSettings(**{limit: 1}))
+    settings = replace(ALONE, persistence=tuned(PersistenceSettings, **{limit: 1}))
     system = await actor_system(Wallet, journal=journal, settings=settings)
     a, e = system.get(Wallet, "a"), system.get(Wallet, "e")
     await atomically(a.deposit(10), e.deposit(0))

@@ -129,9 +129,8 @@ def test_an_entity_with_a_queue_keeps_its_later_place_while_it_is_used():
     assert levels == [{1}, {1}, {1}, {1}, {1}, {0}]
 
 
-async def test_a_ticket_type_does_not_overtake_its_hall(actor_system, monkeypatch):
-    settings = replace(ALONE, persistence=PersistenceSettings(convoys=False))
-    system = await actor_system(Wallet, journal=SlowJournal(), settings=settings)
+async def test_a_ticket_type_does_not_overtake_its_hall(actor_system, monkeypatch, without_convoys):
+    system = await actor_system(Wallet, journal=SlowJournal())
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     random = Random(1)

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 
-from actorkit import Run, SystemSettings, atomically, workflow
+from actorkit import Run, atomically, workflow
 from actorkit.errors import CallError, Overloaded
 from actorkit.persistence.calls import Call
-from actorkit.persistence.settings import PersistenceSettings
 from actorkit.transactions.hops import HOLD_S
 from tests.sharding.slow_world import Diary, Outcome, Quote, names, offer, on, run
 
@@ -149,15 +148,12 @@ def test_hasty_transactions_that_give_up_make_no_others_fail(monkeypatch):
     assert set(names(burst)) == {"answered"}
 
 
-ONE_BY_ONE = SystemSettings(persistence=PersistenceSettings(convoys=False))
-"""In convoys, ``contend`` would overload nothing."""
-
-
 async def contend(system, number):
+    """In convoys, these calls would overload nothing."""
     await atomically(system.get(Quote, "left").price_quickly(), system.get(Quote, "right").price_quickly())
 
 
-def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkeypatch):
+def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkeypatch, without_convoys):
     async def story(world):
         (node,) = world.nodes
         commit_slowly(node.system, monkeypatch)
@@ -165,7 +161,7 @@ def test_an_overloaded_pair_of_entities_refuses_only_its_own_transactions(monkey
         unrelated = await offer(world, node, booking("unrelated"), rate=0.4 * CAPACITY, seconds=12)
         return await contended, unrelated
 
-    contended, unrelated = run(story, settings=ONE_BY_ONE)
+    contended, unrelated = run(story)
     assert set(names(each for each in contended if each.due_s >= 6)) == {"answered", "Overloaded"}
     assert set(names(unrelated)) == {"answered"}
 
@@ -189,7 +185,7 @@ def test_overloaded_convoys_refuse_early_and_keep_their_rate(monkeypatch):
     assert set(names(after)) == {"answered"}
 
 
-def test_each_refused_transaction_is_counted(monkeypatch):
+def test_each_refused_transaction_is_counted(monkeypatch, without_convoys):
     async def story(world):
         (node,) = world.nodes
         commit_slowly(node.system, monkeypatch)
@@ -199,14 +195,14 @@ def test_each_refused_transaction_is_counted(monkeypatch):
         region = node.system.region
         return names(outcomes), region.shedder.refused_calls, region.services.counters.transactions_aborted
 
-    outcomes, refused, aborted = run(story, settings=ONE_BY_ONE)
+    outcomes, refused, aborted = run(story)
     assert refused == outcomes["Overloaded"] > 0
     assert aborted == outcomes["Unavailable"]
 
 
 @pytest.mark.heavy
 @pytest.mark.verifies("P9")
-def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_burst(monkeypatch):
+def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_burst(monkeypatch, without_convoys):
     outcomes = []
 
     async def keep_calling(system, number):
@@ -236,7 +232,7 @@ def test_a_fixed_number_of_callers_is_no_longer_refused_half_a_minute_after_a_bu
         await offer(world, node, contend, rate=100, seconds=2)
         await asyncio.gather(quick, load)
 
-    run(story, settings=ONE_BY_ONE)
+    run(story)
     assert set(names(each for each in outcomes if each.due_s < 5)) == {"answered"}
     assert set(names(each for each in outcomes if each.due_s >= 48)) == {"answered"}
 

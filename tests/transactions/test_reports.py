@@ -81,10 +81,11 @@ async def test_concurrent_transactions_that_read_and_then_write_one_entity_all_c
 
 @pytest.mark.parametrize("has_convoys", [False, True])
 @pytest.mark.parametrize("error", [TooLittle, HandlerFailed])
-async def test_a_failed_transaction_does_not_break_those_behind_it(actor_system, error, has_convoys):
+async def test_a_failed_transaction_does_not_break_those_behind_it(actor_system, error, has_convoys, request):
     """https://github.com/dotnet/orleans/issues/7757 and https://github.com/dotnet/orleans/issues/9825"""
-    settings = replace(ALONE, persistence=replace(ALONE.persistence, convoys=has_convoys))
-    _, _, (a, b, c) = await bank(actor_system, settings=settings)
+    if not has_convoys:
+        request.getfixturevalue("without_convoys")
+    _, _, (a, b, c) = await bank(actor_system)
     first, failed, third, fourth = await asyncio.gather(
         atomically(a.withdraw(1), c.deposit(1)),
         atomically(a.deposit(100), b.deposit(100), c.overdraw(200) if error is TooLittle else c.crash()),

@@ -4,10 +4,8 @@ import asyncio
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
 from actorkit import atomically
-from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.store import StoreSettings
 from tests.transactions.bank import Wallet
@@ -103,9 +101,8 @@ def test_a_convoy_holds_a_price_list_once_for_all_its_payments():
     assert warnings == []
 
 
-def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy():
-    settings = replace(NodeSettings().system, persistence=PersistenceSettings(convoys=False))
-    _, _, [warning] = timed(lambda system: all_pay(system, "prices", with_transact=False, rounds=4), system=settings)
+def test_a_query_that_atomically_holds_alone_gets_one_warning_with_the_remedy(without_convoys):
+    _, _, [warning] = timed(lambda system: all_pay(system, "prices", with_transact=False, rounds=4))
     assert "transactions.Wallet/prices" in warning
     assert "system.transact" in warning
 

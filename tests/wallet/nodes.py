@@ -19,11 +19,12 @@ from actorkit.journal.records import AppendResult
 from actorkit.journal.urls import journal_from_url
 from examples.wallet.domain import Wallet
 from examples.wallet.http import application
+from tests.support.tuning import tuned
 
 __all__ = ["Answer", "Node", "node"]
 
 START_MAX_S: Final = 60
-SETTINGS: Final = SystemSettings(cluster=ClusterSettings(lease_s=1.5, announce_s=0.3))
+SETTINGS: Final = SystemSettings(cluster=tuned(ClusterSettings, lease_s=1.5, announce_s=0.3))
 """On PostgreSQL a process that was killed is missed after so long."""
 
 _processes = get_context("forkserver")

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from actorkit.errors import DeclarationError, FrameError, MessageTooLarge, UndecodableMessage, UnknownMessage, WireError
 from actorkit.wire.codec import Codec
 from actorkit.wire.frames import WireSettings, batch_body
+from tests.support.tuning import tuned
 
 pytestmark = pytest.mark.thorough
 
@@ -48,7 +49,7 @@ class SmallLater(msgspec.Struct, frozen=True, array_like=True, tag="small"):
 
 
 def codec(*types: type[msgspec.Struct], **limits: int) -> Codec:
-    made = Codec(WireSettings(**limits))
+    made = Codec(tuned(WireSettings, **limits))
     for each in types or (Order, Small):
         made.declare(each)
     return made

@@ -15,6 +15,7 @@ from actorkit.testing.systems import ALONE
 from actorkit.workflow.model.identity import Keys, first_seed
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.transitions import RunTransitions
+from tests.support.tuning import tuned
 
 effects = []
 """What steps have done, in order."""
@@ -53,7 +54,7 @@ async def slow(name: str, seconds: float) -> str:
 
 
 def settings(**workflows):
-    return msgspec.structs.replace(ALONE, workflows=WorkflowSettings(**workflows))
+    return msgspec.structs.replace(ALONE, workflows=tuned(WorkflowSettings, **workflows))
 
 
 async def reaches(run, phase):

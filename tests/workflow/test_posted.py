@@ -20,6 +20,7 @@ from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.sharding.outbox.inbox import message_of
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.outbox import fruit
+from tests.support.tuning import tuned
 
 
 @dataclass
@@ -140,7 +141,7 @@ class Database:
 @pytest.fixture
 async def database(postgres):
     schema = postgres.new_schema()
-    settings = SystemSettings(sharding=ShardingSettings(due_poll_s=0.2))
+    settings = SystemSettings(sharding=tuned(ShardingSettings, due_poll_s=0.2))
     async with ActorSystem(f"{postgres.url}&schema={schema}", shards=2, settings=settings) as system:
         connection = await asyncpg.connect(postgres.url, server_settings={"search_path": schema})
         yield Database(system, connection)

@@ -15,17 +15,16 @@ FLUSH_MS = 1
 """The virtual time of a flush of the WAL."""
 PATIENT_SETTINGS = """\
 cluster.lease_s = 600
-cluster.patience_s = 120
 sharding.passivate_after_s = 3600
 remoting.idle_timeout_s = 120
-remoting.handshake_timeout_s = 20
-remoting.connect_timeout_s = 60
 """
 """The database measures leases in real time, and all nodes start at once. No heartbeat becomes less frequent."""
 
 
 class PacedNodes(Nodes):
     """One cluster, whose database is slowed down like its nodes."""
+
+    module = "bench.compare.scale.patient_node"
 
     def __init__(
         self, processes: int, pools: int, python: Path, postgres: Postgres, parent: Path, clock: VirtualClock

@@ -159,6 +159,7 @@ class Nodes(Deployment):
     """``examples/capacity_service`` with its default settings, apart from its addresses."""
 
     title = "the capacity service"
+    module = "examples.capacity_service"
     tree = ROOT
     """The source tree whose code the nodes run."""
     options: tuple[str, ...] = ()
@@ -177,7 +178,7 @@ class Nodes(Deployment):
         return program_environment(self._directory) | {"PYTHONPATH": str(self.tree)}
 
     def _start(self, stack: ExitStack, number: int, database: str) -> subprocess.Popen[bytes]:
-        command = [self._python, "-m", "examples.capacity_service", "node", f"--name=n{number}"]
+        command = [self._python, "-m", self.module, "node", f"--name=n{number}"]
         command += [f"--journal={database}", f"--http=127.0.0.1:{self.ports[number]}"]
         command += ["--listen=127.0.0.1:0", "--operations=127.0.0.1:0", *self.options]
         place = {"cwd": self._directory, "env": self._environment()}

@@ -16,6 +16,7 @@ from actorkit.http.hosting.host import Host
 from actorkit.problems import Problem
 from actorkit.testing import hosted
 from tests.http.hosting.applications import Item, api_of, served
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 ANN = {"Authorization": "ann"}
@@ -272,7 +273,7 @@ async def test_a_stream_sends_its_events_and_then_its_error(serving, bikes):
 @pytest.mark.thorough
 @pytest.mark.parametrize("end", ["token", "node", "client"])
 async def test_a_quiet_stream_has_heartbeats_and_a_limit_and_ends(serving, bikes, end):
-    settings = ApiSettings(heartbeat_s=0.01, reauthorize_s=0.05, user_streams_max=1)
+    settings = tuned(ApiSettings, heartbeat_s=0.01, reauthorize_s=0.05, user_streams_max=1)
     async with serving(settings=settings) as node, node.http.post("/bikes/stream/quiet", headers=ANN) as response:
         await response.content.readuntil(b":\n\n")
         assert (await post(node.http, "stream/quiet", ANN))[0] == 429
@@ -289,7 +290,7 @@ async def test_a_quiet_stream_has_heartbeats_and_a_limit_and_ends(serving, bikes
 
 @pytest.mark.thorough
 async def test_a_stream_ends_with_any_check_of_its_request(serving, bikes):
-    settings = ApiSettings(reauthorize_s=0.05)
+    settings = tuned(ApiSettings, reauthorize_s=0.05)
     async with serving(settings=settings) as node, node.http.post("/bikes/stream/guarded", headers=ANN):
         del bikes.users["ann"]
         await until(lambda: "closed" in bikes.happened)
@@ -303,7 +304,7 @@ async def test_a_stream_and_its_connection_end_if_the_client_stops_reading(frame
     monkeypatch.setattr(Host, "begin_stream", lambda *given: sockets.append(given[-1].get_extra_info("socket")))
     app = framework(bikes)
     # A shorter limit could expire during a pause of this process, while the socket still has room.
-    configure_routes(app, settings=ApiSettings(heartbeat_s=0.01, stalled_s=1))
+    configure_routes(app, settings=tuned(ApiSettings, heartbeat_s=0.01, stalled_s=1))
     async with served(app, system) as node, node.http.post("/bikes/stream/endless", headers=ANN):
         await until(lambda: bikes.happened == ["closed"])
         await until(lambda: sockets[0].fileno() == -1)

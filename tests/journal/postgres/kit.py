@@ -9,9 +9,10 @@ import asyncpg
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.settings import PostgresSettings
 from tests.support.postgres import PostgresServer
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
-QUICK = PostgresSettings(answer_timeout_s=5.0, lock_timeout_s=1.5)
+QUICK = tuned(PostgresSettings, answer_timeout_s=5.0, lock_timeout_s=1.5)
 
 
 @asynccontextmanager

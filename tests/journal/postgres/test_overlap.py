@@ -12,6 +12,7 @@ from actorkit.journal.settings import PostgresSettings
 from tests.journal.contract.kit import some_append, take_shards
 from tests.journal.postgres.kit import asking, journal_at, opened, until_waiting
 from tests.support.pgbouncer import running_pgbouncer
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -29,7 +30,7 @@ def to(shard, expected, name="a"):
 async def test_a_commit_waits_only_for_those_of_its_own_shards(postgres, is_pooled):
     schema = postgres.new_schema()
     with running_pgbouncer(postgres, "transaction") if is_pooled else nullcontext(postgres.url) as url:
-        journal = PostgresJournal(url, schema=schema, settings=PostgresSettings(**PATIENT))
+        journal = PostgresJournal(url, schema=schema, settings=tuned(PostgresSettings, **PATIENT))
         await journal.open(4)
         try:
             await take_shards(journal, [0, 1])
@@ -48,7 +49,10 @@ async def test_a_commit_waits_only_for_those_of_its_own_shards(postgres, is_pool
 
 async def test_a_failed_commit_does_not_disturb_the_plan_of_another(postgres):
     schema = postgres.new_schema()
-    async with opened(postgres, schema, PostgresSettings(**PATIENT)) as journal, asking(postgres, schema) as beside:
+    async with (
+        opened(postgres, schema, tuned(PostgresSettings, **PATIENT)) as journal,
+        asking(postgres, schema) as beside,
+    ):
         await take_shards(journal, [0, 1])
         await journal.append(to(0, 0) + to(1, 0))
         async with beside.transaction():
@@ -68,7 +72,7 @@ async def test_a_failed_commit_does_not_disturb_the_plan_of_another(postgres):
 
 async def test_a_stream_in_flight_stays_cached_so_that_a_read_cannot_pass_for_its_sequence(postgres):
     schema = postgres.new_schema()
-    settings = PostgresSettings(streams_cached_max=1, **PATIENT)
+    settings = tuned(PostgresSettings, streams_cached_max=1, **PATIENT)
     async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
         await take_shards(journal, [0, 1])
         await journal.append(to(0, 0))
@@ -98,7 +102,10 @@ async def test_commits_that_find_the_same_loss_begin_one_generation(postgres):
 
 async def test_reads_and_heartbeats_go_on_while_every_commit_waits(postgres):
     schema = postgres.new_schema()
-    async with opened(postgres, schema, PostgresSettings(**PATIENT)) as journal, asking(postgres, schema) as beside:
+    async with (
+        opened(postgres, schema, tuned(PostgresSettings, **PATIENT)) as journal,
+        asking(postgres, schema) as beside,
+    ):
         await take_shards(journal, range(4), owner="me")
         await journal.append(to(0, 0, "first"))
         await until(lambda: journal.has_room_for(4, 0))
@@ -117,7 +124,7 @@ async def test_reads_and_heartbeats_go_on_while_every_commit_waits(postgres):
 @pytest.mark.parametrize("connections_max", [1, 4])
 async def test_the_connections_for_overlapping_are_bounded_and_closed_when_idle(postgres, connections_max, monkeypatch):
     monkeypatch.setattr("actorkit._base.postgres.pool._TICK_S", 0.01)
-    settings = PostgresSettings(connections_max=connections_max, idle_timeout_s=0.3)
+    settings = tuned(PostgresSettings, connections_max=connections_max, idle_timeout_s=0.3)
     async with opened(postgres, postgres.new_schema(), settings) as journal:
         pool = journal._database.pool
         await take_shards(journal, [0])

@@ -26,6 +26,7 @@ from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 from actorkit.testing.simulation.trace import WorldTrace
 from tests.support.entity_classes import module_of
+from tests.support.tuning import tuned
 from tests.support.watching import never_watching
 
 # Virtual CPU time. A refused request costs the first two.
@@ -129,7 +130,7 @@ def settings_of(cls, lease_s=3.0):
         cluster=ClusterSettings(lease_s=lease_s),
         persistence=PersistenceSettings(snapshot_every_events=25),
         readmodel=ReadModelSettings(flush_s=0.05),  # As many values in a message as on cores five times as fast.
-        sharding=ShardingSettings(handoffs_max=8),  # A quarter of the default, for a quarter of the shards.
+        sharding=tuned(ShardingSettings, handoffs_max=8),  # A quarter of the default, for a quarter of the shards.
     )
     return NodeSettings(entities=[cls], shards=64, system=system, cpu=CPU, restart_s=(3000, 3000))
 

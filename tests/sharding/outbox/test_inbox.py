@@ -32,6 +32,7 @@ from actorkit.sharding.outbox import inbox
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.outbox.fruit import Fruit
 from tests.support.postgres import PostgresServer
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -191,7 +192,7 @@ async def test_a_shard_that_arrives_between_two_pages_waits_for_the_next_pass() 
         return rows[after : after + 1]
 
     store = Mock(read_inbox=read_inbox, take_in=AsyncMock())
-    reader = inbox.InboxReader(region, store, Mock(), clock=Mock(), settings=ShardingSettings())
+    reader = inbox.InboxReader(region, store, Mock(), clock=Mock())
     assert not await reader._read_all()
     assert await reader._read_all()
     assert [each.number for call in store.take_in.await_args_list for each in call.args[0]] == [1, 2]
@@ -243,7 +244,9 @@ async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_u
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("settings", [SystemSettings(sharding=ShardingSettings(due_poll_s=0.1))], ids=["quick poll"])
+@pytest.mark.parametrize(
+    "settings", [SystemSettings(sharding=tuned(ShardingSettings, due_poll_s=0.1))], ids=["quick poll"]
+)
 async def test_posted_commands_that_misfit_again_when_they_are_retried_are_refused_again(program: Program) -> None:
     store = program.system.store
     for wanted, arguments, type, id in (

@@ -41,6 +41,7 @@ from tests.persistence.kit import (
     turns,
 )
 from tests.support.tiers import slow_after
+from tests.support.tuning import tuned
 from tests.support.waiting import spin_until, until
 
 FEW_SHARDS = 8
@@ -698,7 +699,7 @@ async def test_nothing_is_begun_while_the_node_stops(nodes: Nodes) -> None:
 
 
 PAIRS = 8
-NODES = NodeSettings(entities=[Parrot], system=SystemSettings(sharding=ShardingSettings(redelivery_max_s=4.0)))
+NODES = NodeSettings(entities=[Parrot], system=SystemSettings(sharding=tuned(ShardingSettings, redelivery_max_s=4.0)))
 
 
 async def talk(cluster: SimulatedCluster, id: int, rounds: int) -> None:

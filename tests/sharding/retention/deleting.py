@@ -8,8 +8,9 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Cause, Projection, on
 from tests.sharding.retention.kit import Noted
+from tests.support.tuning import tuned
 
-OFTEN = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2, recovery_page_events=10))
+OFTEN = SystemSettings(persistence=tuned(PersistenceSettings, snapshot_every_events=2, recovery_page_events=10))
 
 
 class Search(Projection, name="retention_search"):

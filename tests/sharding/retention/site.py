@@ -14,9 +14,10 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.retention.kit import MovableClock, Notebook
+from tests.support.tuning import tuned
 
 SETTINGS = SystemSettings(
-    persistence=PersistenceSettings(snapshot_every_events=3, recovery_page_events=4),
+    persistence=tuned(PersistenceSettings, snapshot_every_events=3, recovery_page_events=4),
     sharding=ShardingSettings(drain_timeout_s=0.01),
 )
 _COUNTED = ("append", "remove_records", "use_feature")

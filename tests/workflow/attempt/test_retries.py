@@ -27,6 +27,7 @@ from actorkit import (
 from actorkit.errors import DeclarationError
 from actorkit.workflow.attempt.retries import failure_of, next_delay_s, step_failed
 from actorkit.workflow.settings import WorkflowSettings
+from tests.support.tuning import tuned
 from tests.workflow.kit import Approval, reaches, settings
 
 pytestmark = pytest.mark.thorough
@@ -321,7 +322,7 @@ def test_delays_equal_a_model(first_s, factor, max_s, jitter, failures):
 
 
 def test_unset_fields_come_from_the_node():
-    node = WorkflowSettings(retry_first_s=3, retry_max_s=10)
+    node = tuned(WorkflowSettings, retry_first_s=3, retry_max_s=10)
     assert [next_delay_s(Retry(), n, None, node, None) for n in (1, 2, 3, 10**6)] == [3, 6, 10, 10]
 
 

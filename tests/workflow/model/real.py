@@ -34,6 +34,7 @@ from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.model.failures import EXHAUSTED
+from tests.support.tuning import tuned
 from tests.workflow.model.programs import IN_BACKGROUND, RETRY_S, Interpreter, Job, Question
 from tests.workflow.model.scenarios import (
     ATTRIBUTES,
@@ -299,7 +300,7 @@ class Trial:
         self._races = False
         self._scenario, self._model = scenario, model
         self._journal = _Journal()
-        workflows = msgspec.structs.replace(ALONE.workflows, linger_s=scenario.linger_s, runs_max=scenario.runs_max)
+        workflows = tuned(ALONE.workflows, linger_s=scenario.linger_s, runs_max=scenario.runs_max)
         self._settings = msgspec.structs.replace(ALONE, workflows=workflows)
         self._script = [(0.0, -1, None), *model.schedule]
         self._asked = []
