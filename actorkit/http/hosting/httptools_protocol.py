@@ -1,41 +1,28 @@
-"""uvicorn's protocol for httptools, with two things that its protocol for h11 has."""
+"""uvicorn's protocol for httptools, which drops the body of a request that offers an upgrade."""
 
 import sys
-from typing import Any, Final
+from typing import Any
 
 import httptools
+import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-_HEAD_MAX_BYTES: Final = 1 << 16
-"""The limit of h11."""
+from actorkit.errors import ConfigurationError
 
 
 class HttpProtocol(HttpToolsProtocol):
-    """Bounds a request's headers, and reads the body of a request that offers an upgrade.
+    """Reads the body of a request that offers an upgrade.
 
     Java's client and ``curl --http2`` send ``Upgrade: h2c`` with ordinary requests. httptools skips their bodies.
     """
 
     _data: bytes | memoryview = b""
     """The bytes that are being parsed."""
-    _incomplete_bytes = 0
-    """The bytes that have arrived since the parser last completed a head or a part of a body."""
 
     def data_received(self, data: bytes | memoryview) -> None:
-        self._incomplete_bytes += len(data)
         self._data = data
         super().data_received(data)
         self._data = b""
-        if self._incomplete_bytes > _HEAD_MAX_BYTES and not self.transport.is_closing():
-            self.send_400_response(f"The request's headers have more than {_HEAD_MAX_BYTES:,} bytes.")
-
-    def on_headers_complete(self) -> None:
-        self._incomplete_bytes = 0
-        super().on_headers_complete()
-
-    def on_body(self, body: bytes) -> None:
-        self._incomplete_bytes = 0
-        super().on_body(body)
 
     def _offers_other_protocol(self) -> bool:
         return any(name == b"upgrade" and value.lower() != b"websocket" for name, value in self.headers)
@@ -55,3 +42,14 @@ class HttpProtocol(HttpToolsProtocol):
         self.parser = httptools.HttpRequestParser(self)
         self.parser.set_dangerous_leniencies(lenient_data_after_close=True)  # As uvicorn does.
         self.data_received(b"\r\n".join([*lines, b"", rest]))
+
+
+def checked_protocol() -> type[HttpProtocol]:
+    """Return the protocol. Raise ``ConfigurationError`` if uvicorn would not call the methods that it overrides."""
+    for name in ("_should_upgrade", "handle_websocket_upgrade"):
+        if not hasattr(HttpToolsProtocol, name):
+            raise ConfigurationError(
+                f"uvicorn {uvicorn.__version__} lacks HttpToolsProtocol.{name}, which actorkit overrides so that no "
+                "request loses its body. Install uvicorn 1.0, or uninstall httptools to use the slower parser."
+            )
+    return HttpProtocol

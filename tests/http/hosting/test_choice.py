@@ -123,8 +123,16 @@ async def test_only_an_asgi_application_needs_the_extra(system, monkeypatch):
 
 @pytest.mark.thorough
 async def test_an_old_uvicorn_is_named(system, monkeypatch):
-    monkeypatch.setattr("uvicorn.__version__", "0.30.6")
-    with pytest.raises(click.ClickException, match=r"0\.30\.6.*--upgrade"):
+    monkeypatch.setattr("uvicorn.__version__", "0.59.1")
+    with pytest.raises(click.ClickException, match=r"needs uvicorn 1\.0.*0\.59\.1.*--upgrade"):
+        ApiServer(bare_asgi, system)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", ["_should_upgrade", "handle_websocket_upgrade"])
+async def test_a_uvicorn_without_a_method_that_we_override_is_refused(system, monkeypatch, name):
+    monkeypatch.delattr(f"uvicorn.protocols.http.httptools_impl.HttpToolsProtocol.{name}")
+    with pytest.raises(ConfigurationError, match=rf"{name}.*uninstall httptools"):
         ApiServer(bare_asgi, system)
 
 

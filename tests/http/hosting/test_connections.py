@@ -45,10 +45,25 @@ async def test_a_connection_sends_small_writes_at_once():
     assert has_no_delay
 
 
-async def test_headers_have_a_limit(app, system):
+@pytest.mark.parametrize("rest", [SIZED, CHUNKED], ids=["sized", "chunked"])
+async def test_the_body_of_an_offer_may_arrive_after_its_head(app, system, rest):
+    """https://github.com/Kludex/uvicorn/pull/3064"""
+    framing, _, body = rest.partition(b"\r\n\r\n")
     async with served(app, system) as node:
         reader, writer = await asyncio.open_connection(*node.address.split(":"))
-        writer.write(HEAD + b"Cookie: " + b"a" * 70_000)
+        writer.write(HEAD + OFFER + b"Expect: 100-continue\r\n" + framing + b"\r\n\r\n")
+        assert b" 100 " in await reader.readuntil(b"\r\n\r\n")
+        writer.write(body)
+        assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
+        assert await reader.readexactly(1) == b"5"
+        writer.close()
+
+
+@pytest.mark.parametrize("offer", [b"", OFFER], ids=["plain", "offer"])
+async def test_headers_have_a_limit(app, system, offer):
+    async with served(app, system) as node:
+        reader, writer = await asyncio.open_connection(*node.address.split(":"))
+        writer.write(HEAD + offer + b"Cookie: " + b"a" * 70_000)
         with suppress(ConnectionResetError):
             async with asyncio.timeout(30):
                 assert b" 400 " in await reader.read()
