@@ -116,15 +116,15 @@ def test_a_variable_that_means_off_when_empty_beats_the_file(member):
 
 def test_nodes_and_workers_share_a_file(member):
     text = START + 'shards = 8\nname = "any"\n[cluster]\nlease_s = 9\n[worker]\nserve = ["gpu=2"]\nname = "w"\n'
-    text += "[node.cluster]\npatience_s = 4\n"
+    text += "[node.sharding]\ncalls_max = 4\n"
     shown = member(text, "--check", command="worker").output
     assert "serve = gpu=2  (actorkit.toml)" in shown
     assert member.arguments["name"] == "w"
     assert member.arguments["settings"].cluster.lease_s == 9
-    assert member.arguments["settings"].cluster.patience_s != 4
+    assert member.arguments["settings"].sharding.calls_max != 4
     assert "serve" not in member(text, "--check").output
     assert member.arguments["name"] == "any"
-    assert member.arguments["settings"].cluster.patience_s == 4
+    assert member.arguments["settings"].sharding.calls_max == 4
 
 
 def test_other_commands_take_the_journal_from_the_file(member):

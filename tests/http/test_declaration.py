@@ -64,8 +64,8 @@ def test_mistakes_in_the_options_are_refused():
         Api(ActorSystem("memory://"), authorize=None)
     with pytest.raises(ConfigurationError, match="statuses"):
         api_of(statuses={"sold-out": 200})
-    with pytest.raises(ConfigurationError, match="page_max"):
-        tuned(ApiSettings, page_max=0)
+    with pytest.raises(ConfigurationError, match="streams_max"):
+        ApiSettings(streams_max=0)
     with pytest.raises(ConfigurationError, match=r"Cart\.rows"):
         shop_api(Client("sqlite:///unused.db"))
     with pytest.raises(DeclarationError, match="presences"):

@@ -15,6 +15,7 @@ from actorkit.testing.forwarding import ForwardingStore
 from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.partitions.outages import Tally, begun, faults, ids_in, promptly
 from tests.simulation.accounts import Account
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -79,7 +80,7 @@ def journal():
 def start(actor_system, journal):
     async def start(store=journal[0], **groups):
         usual = SystemSettings()
-        settings = replace(usual, **{name: replace(getattr(usual, name), **each) for name, each in groups.items()})
+        settings = replace(usual, **{name: tuned(getattr(usual, name), **each) for name, each in groups.items()})
         system = await actor_system(Tally, Account, journal=store, shards=SHARDS, settings=settings)
         await system.served()
         return system

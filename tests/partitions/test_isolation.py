@@ -22,6 +22,7 @@ from actorkit.workflow.replaying.history_reads import HistoryReads
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.partitions.outages import Tally, begun, faults, ids_in, outage, promptly
+from tests.support.tuning import tuned
 from tests.support.waiting import until
 
 POOL, DEAD_POOL = (id_in(partition, "actorkit.pool", "outages-") for partition in (0, 1))
@@ -91,7 +92,7 @@ def start(actor_system):
     store, databases = journal_of()
 
     async def start(**groups):
-        settings = replace(ALONE, **{name: replace(getattr(ALONE, name), **each) for name, each in groups.items()})
+        settings = replace(ALONE, **{name: tuned(getattr(ALONE, name), **each) for name, each in groups.items()})
         system = await actor_system(Tally, journal=store, shards=SHARDS, settings=settings)
         await system.served()
         return system, databases[1]

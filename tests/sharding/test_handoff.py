@@ -3,8 +3,6 @@
 from random import Random
 from typing import Any
 
-import msgspec
-
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -21,7 +19,7 @@ class Bench:
         self.now = 0.0
         self.quiet: set[int] = set()
         self.shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(4)]
-        settings = msgspec.structs.replace(SETTINGS, **changes)
+        settings = tuned(SETTINGS, **changes)
         self.handoffs = Handoffs(self.shards, settings=settings, quiet=lambda shard: shard.number in self.quiet)
         self.place("me", "me", "me", "me")
         for shard in self.shards:

@@ -4,7 +4,6 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
 import pytest
 
 from actorkit.errors import Overloaded, Unavailable
@@ -12,6 +11,7 @@ from actorkit.persistence.kinds import COMMAND
 from actorkit.sharding.routing import TICK_S, Routing, Shed
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+from tests.support.tuning import tuned
 
 SETTINGS = ShardingSettings()
 SHARD = 3
@@ -55,7 +55,7 @@ class Bench:
     def __init__(self, **changes: Any) -> None:
         shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(8)]
         self.shard, self.other = shards[SHARD], shards[0]
-        self.routing = Routing(shards, settings=msgspec.structs.replace(SETTINGS, **changes), randomness=Chance())
+        self.routing = Routing(shards, settings=tuned(SETTINGS, **changes), randomness=Chance())
         self.now = 0.0
         self._order = 0
         self.calls: dict[str, Any] = {}

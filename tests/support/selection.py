@@ -6,6 +6,7 @@ packages that only the development environment has. So the file's ``pytestmark``
 
 import ast
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,16 @@ LATER_MARKS = {f"pytest.mark.{tier}" for tier in LATER_TIERS}
 
 # The value's first line, and the lines that continue or close it. Parsing whole files would take seconds.
 _PYTESTMARK = re.compile(r"^pytestmark = (.*(?:\n[ )\]].*)*)", re.MULTILINE)
+
+
+def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
+    """Return a ``pytest_itemcollected`` hook, with which a ``conftest.py`` marks all tests in and below its folder."""
+
+    def add_marks(item: pytest.Item) -> None:
+        for mark in marks:
+            item.add_marker(mark)
+
+    return add_marks
 
 
 def is_in_a_later_tier(test_file: Path) -> bool:
