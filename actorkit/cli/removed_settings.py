@@ -1,9 +1,10 @@
 """Refuses the settings that release 0.11.0 still had. An unknown variable would only be logged."""
 
+import os
+from collections.abc import Mapping
 from typing import Final
 
-from actorkit.cli.config import Config, variable_of
-from actorkit.cli.config_file import ConfigError, Key
+from actorkit.cli.config_file import COMMAND_TABLES, ConfigError, Given, Key, variable_of
 
 _NAMES: Final = {
     "actors": "turn_messages dead_letters_kept",
@@ -39,17 +40,22 @@ REMOVED: Final[frozenset[Key]] = frozenset(
 _LOCKS: Final = ("postgres", "lock_directory")
 
 
-def refuse_removed(config: Config) -> None:
-    """Raise ``ConfigError`` with the places of all removed settings in the file and in the environment."""
-    if variable_of(_LOCKS) in config.environment or _LOCKS in config.entries:
-        # An empty variable counts too, because it has turned the lock files off.
-        raise ConfigError(
-            f"postgres.lock_directory, or {variable_of(_LOCKS)}, is no longer a setting. Remove it, and put its value "
-            "into the variable ACTORKIT_LOCK_DIRECTORY."
-        )
-    places = [given.place for given in map(config.given, sorted(REMOVED)) if given is not None]
-    if places:
-        raise ConfigError(
-            f"These are no longer settings, because actorkit now chooses their values: {'; '.join(places)}. "
-            "Remove each of them."
-        )
+def refuse_removed(entries: Mapping[Key, Given]) -> None:
+    """Raise ``ConfigError`` with the places of all removed settings in a file's entries and in the environment."""
+    places: dict[str, Key] = {}
+    for key, given in entries.items():
+        if key[0] in COMMAND_TABLES:
+            key = key[1:]
+        if key in REMOVED:
+            places[given.place] = key
+    for key in sorted(REMOVED):
+        value = os.environ.get(variable_of(key))
+        # An empty variable counts as unset, but this one has turned the lock files off.
+        if value or (value == "" and key == _LOCKS):
+            places[variable_of(key)] = key
+    if not places:
+        return
+    advice = "Remove each of them."
+    if _LOCKS in places.values():
+        advice += " Put the value of postgres.lock_directory into the variable ACTORKIT_LOCK_DIRECTORY."
+    raise ConfigError(f"These are no longer settings: {'; '.join(places)}. {advice}")

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from actorkit import SystemSettings
-from actorkit.cli.config import Config, variable_of
-from actorkit.cli.config_file import ConfigError, read_entries
+from actorkit.cli.config import Config
+from actorkit.cli.config_file import ConfigError, read_entries, variable_of
 from actorkit.cli.config_values import settings_in
 from actorkit.cli.main import main
 from actorkit.cli.serving import CommandSystem
@@ -494,7 +494,7 @@ def test_a_value_that_cannot_do_what_it_says_is_refused(member, line, expected):
     assert expected in result.stderr
 
 
-@pytest.mark.parametrize("table", ["remoting", "node.remoting"])
+@pytest.mark.parametrize("table", ["remoting", "node.remoting", "worker.remoting"])
 def test_all_removed_settings_are_named_at_once(member, table):
     text = f"{START}persistence.convoys = false\n[{table}]\nconnect_timeout_s = 9\n"
     result = member(text, "--check", ACTORKIT_SQLITE__ARCHIVE__READS_MAX="2")
@@ -504,6 +504,14 @@ def test_all_removed_settings_are_named_at_once(member, table):
     assert f"actorkit.toml: {table}.connect_timeout_s" in result.stderr
     assert "ACTORKIT_SQLITE__ARCHIVE__READS_MAX" in result.stderr
     assert "Did you mean" not in result.stderr
+
+
+def test_an_operators_command_names_a_removed_setting_too(member):
+    FILE.write_text('journal = "sqlite:///shop.db"\npostgres.long_timeout_s = 86400\n')
+    result = CliRunner().invoke(main, ["journal", "init", "--config", str(FILE)])
+    assert result.exit_code == 2
+    assert "actorkit.toml: postgres.long_timeout_s" in result.stderr
+    assert list(Path().iterdir()) == [FILE]
 
 
 def test_the_removed_directory_of_lock_files_names_its_variable(member):

@@ -5,7 +5,7 @@ Each key quotes the changelog's line that has the upgrade step. Its patterns mat
 
 from actorkit.cli.removed_settings import REMOVED
 
-_OF_API = ("body_timeout_s", "catch_up_s", "depth_max", "heartbeat_s", "page_max", "reauthorize_s", "wait_max_s")
+_OF_API = ("catch_up_s", "depth_max", "heartbeat_s")
 _SETTING = "|".join([*_OF_API, *(key[-1] for key in REMOVED)])
 
 INTENDED = {

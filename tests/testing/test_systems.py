@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from actorkit import Actor, Rejected
+from actorkit import Actor, ClusterSettings, ReadModelSettings, Rejected, ShardingSettings, SystemSettings
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.testing import ActorSystems, Probe, SimulatedClusters
 from actorkit.testing.simulation.faults import Fault, FaultPlan
@@ -31,6 +31,19 @@ async def test_hours_pass_at_once_and_reminders_come_due(actor_system: ActorSyst
     await asyncio.sleep(DAY_S)
     assert actor_system.clock.wall_us() - began_us == (DAY_S + 61) * 1e6
     assert system.region.entities == 0
+
+
+async def test_a_day_passes_at_once_with_settings_of_your_own_that_have_a_long_lease(actor_system):
+    settings = SystemSettings(
+        cluster=ClusterSettings(lease_s=30 * DAY_S),
+        readmodel=ReadModelSettings(round_s=DAY_S),
+        sharding=ShardingSettings(entities_max=7),
+    )
+    system = await actor_system(Hall, settings=settings)
+    await system.get(Hall, "h").add(seats=["a"])
+    await asyncio.sleep(DAY_S)
+    assert actor_system.loop.steps < 10_000
+    assert system.settings.sharding.entities_max == 7
 
 
 @pytest.mark.thorough
