@@ -26,7 +26,7 @@ def test_where_nothing_is_found_it_says_what_was_tried(capsys: Output) -> None:
     said = capsys.readouterr().out
     assert "Seeds 1 to 9 of tests.simulation.toy:TOY" in said
     assert re.search(r"crash +│ 9 +│ 9 +│", said)
-    assert re.search(r"pause +│ 9, 10 +│ 0 +│ 0 +│", said)
+    assert re.search(r"pause +│ 0 +│ 0 +│", said)
     assert "Operations: 180 replied" in said
     assert re.search(r"9 seeds in .* per second; 9\.0 simulated hours, .* per hour", said)
     assert said.endswith("Nothing was found.\n")
