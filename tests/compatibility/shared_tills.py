@@ -22,11 +22,18 @@ from actorkit import (
 )
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
-from tests.support.tuning import tuned
 
 SHARDS = 2
+
+
+class Patient(ClusterSettings, frozen=True):
+    """This file also runs on releases, which lack the helper ``tuned``."""
+
+    patience_s = 600
+
+
 SETTINGS = SystemSettings(
-    cluster=tuned(ClusterSettings, lease_s=600, patience_s=600),
+    cluster=Patient(lease_s=600),
     persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=100),
 )
 

@@ -11,7 +11,6 @@ from tests.compatibility import approved_orders
 from tests.compatibility.approved_orders import Approval, approved_order
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.compatibility.old_programs import old
-from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
@@ -25,7 +24,7 @@ async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_
         system,
         workflows={approved_order: [Approval]},
         authorize=lambda call: Allow(call.headers["X-User"]),
-        settings=tuned(ApiSettings, wait_max_s=PATIENCE_S),
+        settings=ApiSettings(wait_max_s=PATIENCE_S),
     )
     http = httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop/approved_order/o-1")
     http.headers["X-User"] = "ann"
