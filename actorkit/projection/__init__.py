@@ -16,7 +16,7 @@ The subpackages follow, and each imports only those below it:
 from actorkit.projection.events import Cause, on
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.projections import Projections
-from actorkit.projection.running.health import ProjectionStopped
+from actorkit.projection.running.problems import ProjectionStopped
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, child_key, key
 

@@ -4,7 +4,7 @@ A program may keep a table or a statement for as long as it runs. So the decisio
 and no statement is cached while the version is not whole.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from typing import Any, cast
 
 import sqlalchemy as sa
@@ -16,42 +16,45 @@ from sqlalchemy.sql.compiler import SQLCompiler
 
 from actorkit.errors import Unavailable
 from actorkit.projection.database.postgres_names import RUNNING
-from actorkit.projection.running.wholeness import Wholeness
+from actorkit.projection.database.versioned_table import Place, VersionedTable
+from actorkit.projection.running.lineage import Lineage
 
 
-class QueriedTable(sa.Table):
+class QueriedTable(VersionedTable):
     """Names a version's table once that is whole. Until then it names the view of the shown version, or raises."""
 
     inherit_cache = True
     view: str
-    wholeness: Callable[[], Wholeness]
+    lineage: Lineage
 
     def _gen_cache_key(self, anon_map: Any, bindparams: Any) -> Any:
-        if self.wholeness().why_not:
+        if self.lineage.read.health.wholeness.why_not:
             anon_map[NO_CACHE] = True
         return super()._gen_cache_key(anon_map, bindparams)
 
     def readable_name(self) -> str:
         """Raises ``Unavailable`` if no version can be read."""
-        wholeness = self.wholeness()
+        wholeness = self.lineage.read.health.wholeness
         if not wholeness.why_not:
             return self.name
         if not wholeness.has_stand_in:
-            raise unavailable(self.view, wholeness)
+            raise unavailable(self.view, self.lineage)
         return self.view
 
     def __str__(self) -> str:
         return self.readable_name()
 
 
-def queried_table(table: sa.Table, view: str, wholeness: Callable[[], Wholeness]) -> QueriedTable:
+def queried_table(view: str, lineage: Lineage) -> QueriedTable:
+    table = lineage.read.output.tables[view]
     columns = [
         sa.Column(each.name, each.type, key=each.key, primary_key=each.primary_key, nullable=each.nullable)
         for each in table.columns
     ]
-    queried = QueriedTable(table.name, sa.MetaData(), *columns, schema=table.schema)
+    queried = QueriedTable.of(sa.Table(table.name, sa.MetaData(), *columns, schema=table.schema))
     queried.view = view
-    queried.wholeness = wholeness
+    queried.lineage = lineage
+    lineage.keep_current(queried.place, view)
     return queried
 
 
@@ -67,18 +70,22 @@ def _compile(table: QueriedTable, compiler: SQLCompiler, **options: Any) -> str:
     return f"{view} AS {own}"
 
 
-def guard(engine: sa.Engine, tables: Collection[sa.Table], wholeness: Wholeness) -> None:
+def guard(engine: sa.Engine, places: Collection[Place], lineage: Lineage) -> None:
     """Refuses queries of a ``Projection``'s own attributes, which its handlers use too, while they are not whole."""
-    names = {table.name for table in tables}
 
     def check(db: sa.Connection, statement: object, *_: object) -> None:
-        if wholeness.why_not and isinstance(statement, sa.SelectBase) and RUNNING not in db.get_execution_options():
+        if RUNNING in db.get_execution_options():
+            return
+        # The process may run the same class with another database.
+        lineage.point_places()
+        if lineage.read.health.wholeness.why_not and isinstance(statement, sa.SelectBase):
             for each in visitors.iterate(statement):
-                if isinstance(each, sa.Table) and not isinstance(each, QueriedTable) and each.name in names:
-                    raise unavailable(each.name, wholeness)
+                if isinstance(each, VersionedTable) and each.place in places:
+                    raise unavailable(each.name, lineage)
 
     event.listen(engine, "before_execute", check)
 
 
-def unavailable(name: str, wholeness: Wholeness) -> Unavailable:
-    return Unavailable(f"Table {name}", wholeness.why_not)
+def unavailable(name: str, lineage: Lineage) -> Unavailable:
+    why = lineage.newest.health.wholeness.why_not or lineage.read.health.wholeness.why_not
+    return Unavailable(f"Table {name}", why)

@@ -17,6 +17,7 @@ from actorkit.projection.running.health import Health
 from actorkit.transactions.shares import transaction_id
 from tests.partitions.operated import SHARDS, Database, journal_of
 from tests.partitions.outages import Added, Tally, begun, faults, ids_in, outage, promptly
+from tests.projection.kit import projector_of
 from tests.support.tiers import slow, slow_after
 from tests.support.waiting import until
 from tests.transactions.consumer import Consumer
@@ -64,7 +65,7 @@ async def test_a_routine_check_reads_only_the_partitions_of_its_own_shards(tmp_p
         for number in (0, 1):
             await system.get(Tally, *ids_in(number, 1)).add(1)
         await projections.caught_up(Totals)
-        projector = projections._projectors["totals"]
+        projector = projector_of(projections, "totals")
         health = Health(projector._source, projector._progress, projector._letters, projector._output, 1, lambda: [0])
         await health.check()
         await system.get(Tally, *ids_in(0, 1)).add(1)

@@ -22,9 +22,3 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Projectors notice a rebuild, a dropped dead letter or a complete version five times sooner."""
     monkeypatch.setattr("actorkit.projection.running.projector._CHECK_S", 0.2)
-
-
-@pytest.fixture(autouse=True)
-def no_notice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``projection rebuild`` empties the tables at once."""
-    monkeypatch.setattr("actorkit.projection.tools.rebuilding._NOTICE_S", 0)

@@ -37,3 +37,12 @@ async def run(system, url, declared, *statements):
         async with tables.engine.begin() as db:
             results = [await db.exec_driver_sql(each) for each in statements]
             return results[-1].all() if results and results[-1].returns_rows else None
+
+
+def projectors_of(tables):
+    """The projectors whose versions queries read."""
+    return [each.read for each in tables._lineages.values()]
+
+
+def projector_of(tables, name):
+    return next(each for each in projectors_of(tables) if each.output.name == name)

@@ -20,6 +20,7 @@ from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.logs.reading import ShardReader
 from actorkit.projection.running import projector
 from actorkit.projection.tools.sinks import copy_place
+from tests.projection.kit import projector_of
 from tests.projection.nodes import IDS, SHARDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
@@ -253,7 +254,7 @@ async def test_a_check_keeps_the_events_and_the_id_that_another_node_has_registe
         registered = sorted([*state.events, "projected.pool/Added"])
         await db.execute(sa.update(STATE).values(events=registered))
     earlier = [each for each in state.events if not each.startswith(DATABASE)]
-    await tables._projectors["occupancy"].health._register(SimpleNamespace(events=earlier, journal=state.journal))
+    await projector_of(tables, "occupancy").health._register(SimpleNamespace(events=earlier, journal=state.journal))
     async with tables.engine.connect() as db:
         assert await db.scalar(sa.select(STATE.c.events)) == registered
 

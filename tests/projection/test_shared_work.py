@@ -12,7 +12,7 @@ from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.database import admin, kept
 from actorkit.projection.running import feed, projector
 from tests.projection.boxes import SWITCH, Box, Sum, ask, is_soon
-from tests.projection.kit import cli, table
+from tests.projection.kit import cli, projector_of, projectors_of, table
 from tests.support.waiting import PATIENCE_S, until
 
 on_postgres = pytest.mark.parametrize("url", [pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
@@ -40,7 +40,7 @@ async def work_for_one_event(system, url, declared, monkeypatch):
     counts = Counter()
     async with Projections(system, url, declared) as tables:
         await put(system, tables, declared)
-        projectors = tables._projectors.values()
+        projectors = projectors_of(tables)
         read_logs = system.store.read_logs
 
         def count(name):
@@ -134,7 +134,7 @@ async def test_the_others_go_on_while_a_table_is_paused_and_rebuilt(system, url)
     async with Projections(system, url, declared, settings=ProjectionSettings(events_max=2)) as tables:
         await put(system, tables, declared)
         assert (await cli(url, "pause", "items1")).exit_code == 0
-        await until(lambda: not tables._projectors["items1"].health.is_active)
+        await until(lambda: not projector_of(tables, "items1").health.is_active)
         for _ in range(5):
             await put(system, tables, [first])
         assert await ask(tables, "SELECT n FROM items1") == [(1,)]
@@ -189,7 +189,7 @@ async def test_no_cursor_is_created_while_its_projection_is_locked(system, url):
         await put(system, tables, declared)
         async with tables.engine.begin() as db:
             await db.run_sync(admin.locked, "items0", 1)
-            loading = asyncio.create_task(tables._progress["items0"].load([4]))
+            loading = asyncio.create_task(projector_of(tables, "items0").progress.load([4]))
             await is_soon(tables, waiting, [(1,)])
             assert await ask(tables, "SELECT count(*) FROM actorkit_cursor") == [(4,)]
         await loading

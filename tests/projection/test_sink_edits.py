@@ -13,6 +13,7 @@ from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSetti
 from actorkit.projection.database.kept import STATE, listed_events
 from actorkit.projection.running import sink_events
 from tests.projection.boxes import Box, Other, Put
+from tests.projection.kit import projector_of
 from tests.projection.pools import Pool, Reserved
 from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
@@ -137,7 +138,7 @@ async def list_event(sinks, name):
 def lacking_other(system, url, sink):
     """Projections whose program does not declare the event ``Other``."""
     sinks = Projections(system, url, [sink])
-    sinks._projectors["edited"]._letters.sink_events._declared.remove("trouble.box/trouble.other")
+    projector_of(sinks, "edited")._letters.sink_events._declared.remove("trouble.box/trouble.other")
     return sinks
 
 

@@ -25,6 +25,7 @@ from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Pro
 from actorkit.projection.database.kept import LETTER
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import SWITCH, Box, Other, Put, Sum, ask, is_soon
+from tests.projection.kit import projector_of
 from tests.support.tuning import tuned
 from tests.support.waiting import until
 
@@ -261,7 +262,7 @@ async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: P
             await failing.caught_up(Three)
             # A check switches to a version that has reached the heads which the previous check saw.
             for _ in range(2):
-                await failing._projectors["turns"].health.check()
+                await projector_of(failing, "turns").health.check()
             assert await ask(failing, "SELECT two FROM turns") == [(7,)]
             await told("drop", "turns", "--version", "2")
             assert await ask(failing, "SELECT one FROM turns") == [(7,)]
@@ -279,7 +280,7 @@ async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_ar
         await asyncio.gather(*(system.get(Box, f"bad-{number}").put(1, "bad") for number in range(3)))
         await boxes.caught_up(Sum)
         await is_soon(boxes, "SELECT count(*) FROM actorkit_dead_letter", [(3,)])
-        projector = boxes._projectors["sum_of_box"]
+        projector = projector_of(boxes, "sum_of_box")
         await until(lambda: projector.health.blocked)
         with patch.object(projector, "_advance", wraps=projector._advance) as advance:
             await until(lambda: advance.called, "the end of the page that was begun before the block")

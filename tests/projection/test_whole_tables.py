@@ -22,7 +22,7 @@ from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running.projector import Projector
 from actorkit.projection.tools import rebuilding
 from tests.projection.boxes import Box, Put, ask
-from tests.projection.kit import cli, run
+from tests.projection.kit import cli, projector_of, run
 from tests.projection.nodes import Nodes
 from tests.projection.pools import Occupancy, Pool, Wider
 from tests.sharding.retention.kit import MovableClock
@@ -196,7 +196,7 @@ async def test_queries_stop_before_a_rebuild_empties_the_table(system, url, buil
     reasons = []
 
     def noting(*arguments):
-        reasons.append(tables._projectors["totals"].health.wholeness.why_not)
+        reasons.append(projector_of(tables, "totals").health.wholeness.why_not)
         rebuild(*arguments)
 
     monkeypatch.setattr(rebuilding, "_NOTICE_S", 2)
@@ -282,7 +282,7 @@ async def test_a_node_without_shards_is_ready_while_the_shown_version_stands_in(
         await owner.get(Box, "a").put(1)
         await old_tables.caught_up(old)
         async with ActorSystem(journal, name="new", owns=False) as front, Projections(front, url, [new]) as tables:
-            await until(lambda: tables._projectors["totals"]._source.is_run_by_a_node(1))
+            await until(lambda: projector_of(tables, "totals")._source.is_run_by_a_node(1))
             await tables.problem(new)
             await until(lambda: front.ready is None)
             assert await scalar(tables.engine, total_of(tables.table(new))) == 1

@@ -12,6 +12,7 @@ from actorkit.http import WriteTokenCookie
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.database.kept import CURSOR
 from actorkit.projection.database.progress import Progress
+from tests.projection.kit import projector_of
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.tuning import tuned
@@ -121,7 +122,7 @@ async def test_a_stalled_projection_delays_only_tokens_with_writes_of_its_types(
     async with ActorSystem("memory://") as system:
         reports = Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy])
         async with reports:
-            await reports._projectors["occupancy"]._tasks.close()
+            await projector_of(reports, "occupancy")._tasks.close()
             with actorkit.writes() as written:
                 await system.get(Item, "a").stock(1)
                 await reports.caught_up(Occupancy, written.token, deadline_s=0)

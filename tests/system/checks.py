@@ -25,7 +25,7 @@ from actorkit.journal.reading.browsing import last_sequence
 from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import ProjectionStopped
-from actorkit.projection.running.health import WAITS
+from actorkit.projection.running.problems import WAITS
 from actorkit.readmodel import at_least
 from actorkit.schedules.listing import list_schedules
 from actorkit.workers.listing import read_pool

@@ -202,9 +202,8 @@ class Deployment:
         self._patches.setattr(checkpoint_writer, "_INTERVAL_S", 0.5)
         # A node would distrust a skip of the clock for some seconds, and keep replaced states until then.
         self._patches.setattr(latest_states, "_JUMP_US", math.inf)
-        # Readers meet tables that are being built, and no query runs during a rebuild.
+        # Readers meet tables that are being built.
         self._patches.setattr("actorkit.projection.projections._BUILD_S", 0)
-        self._patches.setattr("actorkit.projection.tools.rebuilding._NOTICE_S", 0)
         self._patches.setattr(app, "OPEN_KIOSKS", [])
         await self.vault.start()
         async with self.books.begin() as db:

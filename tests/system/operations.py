@@ -21,6 +21,7 @@ from actorkit.journal.archive import archive_journal
 from actorkit.projection import Projections
 from actorkit.sharded.stored_state import StoredState
 from tests.http.servers import client_of, next_page, stream, with_aiohttp
+from tests.projection.kit import projectors_of
 from tests.support.tuning import tuned
 from tests.support.waiting import until
 from tests.system import application as app
@@ -1184,6 +1185,6 @@ async def crash_during(model: Model, real: Deployment, step: Step, commit: int, 
 async def crash_background_tasks(model: Model, real: Deployment) -> None:
     """The tasks that find runs and fill projections crash. Their restart must take up what has become due."""
     for node in real.nodes:
-        projectors = node.projections._projectors.values() if node.projections else ()
+        projectors = projectors_of(node.projections) if node.projections else ()
         assert sum(map(crash_tasks, [node.system.runner, *projectors]))
     await pass_time.function(model, real, 37)

@@ -2,5 +2,6 @@
 
 - ``fold``, ``children``: apply the events of one entity to its row and its child rows.
 - ``columns``: declared types as SQL columns. ``row_store``: reads and stores rows in batches.
-- ``kept_rows``: takes over the rows of entities whose events retention has removed.
+- ``states``: recovers the states of entities, and makes their rows.
+- ``carried_rows``: copies the rows of entities whose events retention has removed.
 """
