@@ -124,7 +124,7 @@ def logged_actions(node):
 async def every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone(bank, page):
     directory = screenshots(bank.directory / "screenshots")
     await bank.go(PAGES["dead-letters"])
-    await reload_until(page, page.get_by_text("Traceback", exact=True))
+    await reload_until(page, page.get_by_text("Traceback of dead letter"))
     faults = []
     for name, path in PAGES.items():
         assert (await bank.go(path)).status == (404 if name == "missing" else 200), name

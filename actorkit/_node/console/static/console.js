@@ -78,7 +78,10 @@ function refreshLive(button) {
     const begun = performance.now();
     const loaded = isWanted() ? await load(location.href) : null;
     const pause = loaded ? (performance.now() - begun) * PAUSE_FACTOR : 0;
-    if (loaded && isWanted()) for (const part of document.querySelectorAll("[data-live]")) swap(part.id, loaded);
+    if (loaded && isWanted()) {
+      for (const part of document.querySelectorAll("[data-live]")) swap(part.id, loaded);
+      setUpSelection();
+    }
     setTimeout(refresh, Math.min(Math.max(pause, REFRESH_MS), REFRESH_MAX_MS));
   }
   setTimeout(refresh, REFRESH_MS);
@@ -141,6 +144,11 @@ function restoreTicks() {
   keepTicks();
 }
 
+function setUpSelection() {
+  for (const button of document.querySelectorAll("[data-select]")) button.hidden = false;
+  if (rowBoxes(document).length) restoreTicks();
+}
+
 // A refresh would give the form a new idempotency key, so a second click would act again.
 document.addEventListener("submit", () => byId("live")?.setAttribute("aria-pressed", "false"));
 
@@ -153,7 +161,7 @@ addEventListener("pageshow", () => {
 });
 
 document.addEventListener("DOMContentLoaded", () => {
-  for (const button of document.querySelectorAll("#theme, [data-back], [data-select]")) button.hidden = false;
+  for (const button of document.querySelectorAll("#theme, [data-back]")) button.hidden = false;
   if (byId("live")) refreshLive(byId("live"));
   if (byId("version")) travel(byId("version"));
   // The notice of an action is not part of the address that people share.
@@ -162,7 +170,7 @@ document.addEventListener("DOMContentLoaded", () => {
     address.searchParams.delete("done");
     history.replaceState(null, "", address);
   }
-  if (rowBoxes(document).length) restoreTicks();
+  setUpSelection();
 });
 
 document.addEventListener("click", (event) => {
