@@ -11,8 +11,8 @@ from actorkit import ActorSystem, Client, Limit, Rule, Run, step, workflow
 from actorkit._node.console.rendering import url
 from actorkit.limits.listing import read_limit
 from tests.cli.kit import command
-from tests.node.console.bank import HOSTILE
-from tests.node.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, screenshots
+from tests.node.console.bank import HOSTILE, con_queue
+from tests.node.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, reaches, screenshots
 from tests.node.console.visitor import Visitor
 from tests.support.waiting import until
 
@@ -65,6 +65,19 @@ async def test_the_console_sets_shows_and_resets_overrides(tmp_path):
         for scope in "total", f"key {HOSTILE}":
             await visitor.post("/limit/reset", {"limit": api.name, "scope": quote(scope)})
         assert (await read_limit(system.store, api.name)).overridden == []
+
+
+async def test_a_key_is_trimmed_unless_a_run_uses_it_with_its_spaces(tmp_path):
+    async with slowed(tmp_path) as (system, _):
+        run = system.get(con_queue, "q-1")
+        await run.start(" used ")
+        await reaches(run, "waiting")
+        await until(lambda: read_limit(system.store, "con-desk"))
+        visitor = await Visitor(system).sign_in(PAGE)
+        for key in " typed ", " used ":
+            await visitor.post("/limit/override", {"limit": "con-desk", "scope": "key", "key": key, "at_once": "1"})
+        status = await read_limit(system.store, "con-desk")
+        assert {each.scope for each in status.overridden} == {"key typed", "key  used "}
 
 
 async def test_a_form_that_is_sent_again_changes_nothing(tmp_path):
