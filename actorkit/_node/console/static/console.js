@@ -154,10 +154,16 @@ document.addEventListener("submit", () => byId("live")?.setAttribute("aria-press
 
 // Back leads to a form that looks unsent, and that has a new idempotency key.
 document.addEventListener("submit", ({ target }) => {
-  if (byId("sent") && byId("main").contains(target)) history.replaceState({ ...history.state, isSent: true }, "");
+  if (!byId("sent") || !byId("main").contains(target)) return;
+  history.replaceState({ ...history.state, isSent: true, wasSentBefore: !byId("sent").hidden }, "");
 });
+// The history entry after a form is its answer. A browser without the Navigation API also warns of a rejected form.
 addEventListener("pageshow", () => {
-  if (byId("sent")) byId("sent").hidden = !history.state?.isSent;
+  if (document.querySelector("[data-rejected]")) window.navigation?.updateCurrentEntry({ state: "rejected" });
+  if (!byId("sent")) return;
+  const answer = window.navigation?.entries()[navigation.currentEntry.index + 1];
+  const mayHaveActed = history.state?.isSent && answer?.getState() !== "rejected";
+  byId("sent").hidden = !mayHaveActed && !history.state?.wasSentBefore;
 });
 
 document.addEventListener("DOMContentLoaded", () => {
