@@ -19,7 +19,7 @@ from actorkit._node.console.rendering import url
 from actorkit.persistence.history import plain
 from actorkit.schedules import Schedule
 from actorkit.schedules.listing import read_schedule
-from tests.node.console.bank import ConAccount, con_buggy, con_pack, con_report
+from tests.node.console.bank import ConAccount, ConApproval, con_buggy, con_pack, con_report
 from tests.node.console.desk import DeskVerdict, desk_order, open_desk
 from tests.node.console.kit import reaches
 from tests.node.console.purses import Purse
@@ -33,6 +33,11 @@ pytestmark = [pytest.mark.thorough, pytest.mark.asyncio(loop_scope="module")]
 async def true_review(run: Run) -> str:
     await run.wait(str)
     return (await run.wait(DeskVerdict, about=run.id)).by
+
+
+@workflow
+async def true_either(run: Run) -> None:
+    await run.wait(ConApproval | DeskVerdict)
 
 
 class Level(State):
@@ -64,6 +69,16 @@ async def test_a_cancellation_of_paused_and_held_runs_is_pending(desk, tmp_path)
     await reaches(held, "held")
     assert "1 run cancelled, 2 pending" in (await act(desk, "cancel", attribute="batch=cancel")).text
     assert "0 cancelled, 1 pending" in await desk.runs("cancel", "desk_order/c-2")
+
+
+async def test_a_cancelled_run_is_not_listed_with_one_signal_of_a_union(desk):
+    run = await desk.start("u-1", flow=true_either)
+    await run.cancel()
+    await reaches(run, "refused")
+    for path in "/runs", "/runs/action":
+        text = await desk.text(path, workflow="true_either", action="fork")
+        assert "waited for a signal" in text
+        assert "signal DeskVerdict" not in text
 
 
 async def test_pausing_or_resuming_twice_changes_nothing(desk):
