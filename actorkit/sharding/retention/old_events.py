@@ -217,6 +217,8 @@ class EventSweeper(HistorySweeper):
         self._erase = job.erase
         self._writer = writer
         self._selected: dict[str, Selected] = {}
+        self._noted: set[str] = set()
+        """The streams of the current batch for which a removal is noted."""
         self._seen: set[str] = set()
         self._deleted_until_us = 0
         self._kept_until_us = 0
@@ -256,6 +258,7 @@ class EventSweeper(HistorySweeper):
     async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
         streams = [stream for stream in starts if stream not in self._seen]
         self._seen.update(streams)
+        self._noted.clear()
         epochs = {stream: self._region.shard_of(stream).epoch for stream in streams}
         chosen = await self._each(streams, self._choose_start)
 
@@ -315,5 +318,6 @@ class EventSweeper(HistorySweeper):
     async def _carry_out(self, removals: list[Removal]) -> list[Removal]:
         selected = [self._selected.pop(each.stream) for each in removals if each.stream in self._selected]
         # The note comes first, so that no gap is without one.
-        await note_removals(self._services.store, selected)
+        await note_removals(self._services.store, self.type, selected, continued=self._noted)
+        self._noted.update(each.deletion.stream for each in selected)
         return await super()._carry_out(removals)
