@@ -5,8 +5,8 @@ journal over several databases.
 
 Each part is one class beside its SQL, in a module with the same name as in ``actorkit.journal.sqlite``: ``log``,
 ``outbox``, ``runs``, ``snapshots``, ``leases``, ``members``, ``schemas``, ``removal``, ``removed_ids``, ``gap_pages``,
-``oldest``, ``promises``, ``meta``, ``archive``, ``browsing`` and ``rows`` (copies). Only this engine has ``inbox`` and
-``standby``.
+``removal_facts``, ``oldest``, ``promises``, ``meta``, ``archive``, ``browsing`` and ``rows`` (copies). Only this engine
+has ``inbox`` and ``standby``.
 
 ``append`` stores a batch, which ``plan`` works out and ``packing`` encodes. ``setup`` creates and upgrades a journal
 from ``migrations`` and ``functions``. ``links`` is the lineage index.

@@ -8,7 +8,8 @@ Each part is one class beside its SQL, in a file that has the same name in ``act
 - ``tails`` reads many snapshots with their later events. On PostgreSQL, ``log`` does that.
 - ``outbox`` reads messages, reminders and dead letters. ``outbox_changes`` applies a batch to them.
 - ``runs``, ``snapshots``, ``members``, ``leases``, ``promises``, ``schemas`` and ``meta`` serve those tables.
-- ``removal``, ``oldest``, ``gap_pages`` and ``removed_ids`` serve retention. ``archive`` is the archive's index.
+- ``removal``, ``oldest``, ``gap_pages``, ``removal_facts`` and ``removed_ids`` serve retention.
+- ``archive`` is the archive's index.
 - ``browsing`` has the operator's searches, and ``rows`` serves ``actorkit journal copy``.
 
 These modules write to the file safely:

@@ -18,6 +18,7 @@ from actorkit.journal.records import (
     PendingOrigin,
     Reminder,
     Removal,
+    RemovalFact,
     RunNote,
     Sending,
     Settlement,
@@ -254,3 +255,42 @@ class RemovalSpec(StoreSpec):
         *earlier, origin = await _events(store)
         assert await removing.remove_records([_before(origin, earlier, epoch=2)]) == [True]
         assert await removing.read_gaps({0: (0, 3)}) == [Gap(0, 1, 1, 1), Gap(0, 2, 2, 2)]
+
+    @pytest.mark.asyncio
+    async def test_removal_facts_are_read_by_type_and_shard(self, store: Store) -> None:
+        facts = [RemovalFact(shard, "pool", "removed", "fülled 😀", (1 << 40) + shard) for shard in range(4)]
+        other = RemovalFact(1, "pools", "last", "", 7)
+        assert await store.read_removal_facts("pool", range(4)) == []
+        await store.write_removal_facts([])
+        await store.write_removal_facts([*facts, other])
+        assert sorted(await store.read_removal_facts("pool", {1, 2, 3})) == facts[1:]
+        assert await store.read_removal_facts("pools", range(4)) == [other]
+        assert await store.read_removal_facts("pool", []) == []
+
+    @pytest.mark.asyncio
+    async def test_a_late_write_takes_no_removal_fact_back(self, store: Store) -> None:
+        def facts(position: int) -> list[RemovalFact]:
+            return [
+                RemovalFact(1, "pool", "first", "", position),
+                RemovalFact(1, "pool", "last", "", position),
+                RemovalFact(1, "pool", "outlived", "first", position),
+                RemovalFact(1, "pool", "removed", "first", position),
+                RemovalFact(1, "pool", "unknown", "", position),
+            ]
+
+        for position in (5, 9, 2, 6):
+            await store.write_removal_facts(facts(position))
+        assert sorted(await store.read_removal_facts("pool", [1])) == facts(2)[:1] + facts(9)[1:]
+
+    @pytest.mark.asyncio
+    async def test_deleting_all_snapshots_spares_the_notes_of_removed_events(self, store: Store) -> None:
+        fact = RemovalFact(0, "pool", "last", "", 3)
+        row = StoredSnapshot("actorkit.removed/pool-0-0", 3, 0, b"note")
+        await store.write_removal_facts([fact])
+        await store.save_snapshot(row, keep=1)
+        for stream in ("actorkit.remove/a", "actorkit.removed0/a", A):
+            await store.save_snapshot(StoredSnapshot(stream, 1, 0, b"state"), keep=1)
+        assert await store.delete_snapshots("") == 3
+        assert await store.load_snapshots(row.stream) == [row]
+        assert await store.delete_snapshots("actorkit.removed") == 1
+        assert await store.read_removal_facts("pool", [0]) == [fact]
