@@ -290,8 +290,8 @@ async def misuse(run: Run, how: str) -> None:
         ("function", "TypeError"),
         ("run", "tx-pay"),
         ("closure", "outside of its workflow"),
-        ("large", "no retry can cure"),
-        ("larger", "no retry can cure"),
+        ("large", "needs a fix before a retry"),
+        ("larger", "needs a fix before a retry"),
     ],
 )
 async def test_a_misused_transaction_holds_the_run_without_effect(actor_system, how, named):

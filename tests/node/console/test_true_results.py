@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 import actorkit
-from actorkit import ActorSystem, Cron, Run, State, StateActor, command, workflow
+from actorkit import ActorSystem, Cron, HoldRun, Run, State, StateActor, command, step, workflow
 from actorkit._node.admin.cluster import lost_nodes
 from actorkit._node.admin.fields import field_changes
 from actorkit._node.admin.lineage import read_lineage
@@ -38,6 +38,16 @@ async def true_review(run: Run) -> str:
 @workflow
 async def true_either(run: Run) -> None:
     await run.wait(ConApproval | DeskVerdict)
+
+
+@step
+async def true_log_in() -> None:
+    raise HoldRun("The credential is revoked.")
+
+
+@workflow
+async def true_revoked(run: Run) -> None:
+    await true_log_in()
 
 
 class Level(State):
@@ -112,6 +122,16 @@ async def test_a_retry_counts_only_the_runs_that_it_continues(desk, tmp_path):
     assert "0 queued for retry, 1 pending" in await desk.runs("retry", "con_buggy/t-2")
     await desk.runs("resume", "--whole-workflow", "con_buggy")
     await reaches(held, "done")
+
+
+async def test_the_reason_of_a_held_run_agrees_with_its_retry_button(desk):
+    run = desk.system.get(true_revoked, "h-1")
+    await run.start()
+    await reaches(run, "held")
+    text = await desk.text("/run", id="true_revoked/h-1")
+    assert "Retry…" in text
+    assert "an error that needs a fix before a retry" in text
+    assert "no retry can cure" not in text
 
 
 async def test_a_fork_under_the_id_of_an_earlier_one_says_so(desk):
