@@ -2,11 +2,14 @@
 
 import asyncio
 
+import pytest
 from click.testing import CliRunner
 
 from actorkit.cli.main import main
-from actorkit.projection import Projections, Table, key, on
+from actorkit.projection import Projections, ProjectionStopped, Table, key, on
+from actorkit.projection.database.records import lock_version, read_versions, save_version
 from tests.projection.boxes import Box, Put
+from tests.support.waiting import PATIENCE_S
 
 SHOWN = "SELECT version FROM actorkit_projection WHERE shown"
 
@@ -46,3 +49,26 @@ def projectors_of(tables):
 
 def projector_of(tables, name):
     return next(each for each in projectors_of(tables) if each.output.name == name)
+
+
+async def decide(system, url, declared, *command):
+    """Runs a projection until it stops for removed events, and then gives the operator's command."""
+    async with Projections(system, url, [declared]) as tables:
+        with pytest.raises(ProjectionStopped, match=f"actorkit projection {command[0]} "):
+            await tables.caught_up(declared, deadline_s=PATIENCE_S)
+    result = await cli(url, *command)
+    assert result.exit_code == 0, result.output
+
+
+async def records_in(engine):
+    async with engine.connect() as db:
+        return await db.run_sync(read_versions)
+
+
+async def change_record(engine, change):
+    """Changes the record of the only version."""
+    (only,) = await records_in(engine)
+    async with engine.begin() as db:
+        stored = await db.run_sync(lock_version, only.name, only.version)
+        change(stored)
+        await db.run_sync(save_version, stored)

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from actorkit import ActorSystem
 from actorkit._node.admin.projections import resolve_dead_letters
 from actorkit.projection import Projection, Projections, Table, key, on
-from actorkit.projection.database.kept import CODE, LISTS_SKIPPED, STATE
+from actorkit.projection.database.versions import Version
 from actorkit.projection.events import Sources
 from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running import handler_code
@@ -22,7 +22,7 @@ from actorkit.projection.tools.verifying import verify_table
 from tests.compatibility.history import PREVIOUS_RELEASE, unpack_release
 from tests.persistence.user_code.conftest import load  # noqa: F401 - a fixture
 from tests.projection.boxes import Box, Put, ask, is_soon
-from tests.projection.kit import SHOWN, cli, run
+from tests.projection.kit import SHOWN, change_record, cli, run
 from tests.projection.pools import Pool, Renamed, Reserved
 from tests.support.waiting import PATIENCE_S
 
@@ -83,11 +83,13 @@ def shop(load):  # noqa: F811
     return release
 
 
-def warning_after(releases, stored):
+def warning_after(releases, **stored):
+    version = Version(name="sales", version=1, declared=1, origin=1, tables=["sales"], **stored)
     for release in releases:
         sources = Sources(release.Sales, release.Sales.handlers, [release.Product])
-        stored |= HandlerCode(sources).missing_marks(stored) | sources.names
-    return changed_handlers("sales", 1, stored)
+        HandlerCode(sources).register(version)
+        version.handled = version.handled | sources.names
+    return changed_handlers(version)
 
 
 @pytest.mark.parametrize(
@@ -107,13 +109,13 @@ def warning_after(releases, stored):
     ],
 )
 def test_only_an_edit_of_code_that_a_handler_uses_is_reported(shop, edit, is_reported):
-    assert bool(warning_after([shop(), shop(edit)], {LISTS_SKIPPED})) == is_reported
+    assert bool(warning_after([shop(), shop(edit)])) == is_reported
 
 
 def test_an_added_handler_is_reported_if_an_earlier_actorkit_has_built_the_table(shop):
-    stored = {"changed.product/Sold"}
-    assert warning_after([shop()], stored) == ""
-    assert "for changed.product/Lent have" in warning_after([shop(("@on(Sold)", "@on(Sold, Lent)"))], stored)
+    stored = {"handled": {"changed.product/Sold"}, "lists_skipped": False}
+    assert warning_after([shop()], **stored) == ""
+    assert "for changed.product/Lent have" in warning_after([shop(("@on(Sold)", "@on(Sold, Lent)"))], **stored)
 
 
 RATE_100 = ("RATE = 1", "RATE = 100")
@@ -228,9 +230,24 @@ async def test_a_dropped_event_that_still_fails_is_dropped_again(shop, product, 
 async def test_an_edit_in_the_deploy_of_another_python_is_noticed(shop, system, url):
     await run(system, url, shop().Sales)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(handler_code, "_KIND", "s4.0")
+        patch.setattr(handler_code, "_PYTHON", "4.0")
         assert await run(system, url, shop(RATE_100).Sales, SOLD) == [(100,)]
     assert await run(system, url, shop().Sales, SHOWN) == [(1,)]
+
+
+@on_sqlite
+@pytest.mark.parametrize("has_other_hashes", [False, True])
+async def test_another_python_alone_continues_the_table(shop, system, url, has_other_hashes):
+    def as_earlier_python(stored):
+        for name, digests in stored.code.digests.items():
+            (digest,) = digests.values()
+            stored.code.digests[name] = {"3.0": "other" if has_other_hashes else digest}
+        if not has_other_hashes:
+            stored.code.files = ""
+
+    async with Projections(system, url, [shop().Sales]) as tables:
+        await change_record(tables.engine, as_earlier_python)
+    assert await run(system, url, shop().Sales, VERSIONS) == [(1,)]
 
 
 @pytest.mark.long_cases("postgresql")
@@ -269,7 +286,7 @@ asyncio.run(main())
 @pytest.mark.slow
 @on_sqlite
 async def test_an_upgrade_rebuilds_nothing_and_a_rollback_finds_its_own_rows(shop, url, tmp_path):
-    """If the upgrade rebuilds, the hashes have changed: see ``handler_code._KIND``."""
+    """If the upgrade rebuilds, the hashes have changed: see ``handler_code``."""
     release = unpack_release(PREVIOUS_RELEASE, tmp_path / "release")
     (release / "previous.py").write_text(SHOP + PREVIOUS)
     journal = f"sqlite:///{tmp_path}/journal.db"
@@ -295,10 +312,8 @@ async def test_an_upgrade_rebuilds_nothing_and_a_rollback_finds_its_own_rows(sho
 @on_sqlite
 async def test_a_table_that_two_codes_have_computed_is_built_again(shop, system, url):
     await run(system, url, shop().Sales)
-    async with Projections(system, url, [shop().Sales]) as tables, tables.engine.begin() as db:
-        events = await db.scalar(sa.select(STATE.c.events))
-        other = [each + "0" for each in events if each.startswith(CODE)]
-        await db.execute(sa.update(STATE).values(events=events + other))
+    async with Projections(system, url, [shop().Sales]) as tables:
+        await change_record(tables.engine, lambda stored: stored.code.mixed.add("changed.product/Sold"))
     assert await run(system, url, shop().Sales, SHOWN) == [(2,)]
 
 
@@ -400,7 +415,7 @@ async def test_a_projections_changed_handler_is_listed_until_a_rebuild_and_stops
         assert "projected.reserved have changed" in (await cli(url, "list")).output
         assert json.loads((await cli(url, "list", "--json")).stdout)[0]["is_warning"]
         await cli(url, "rebuild", "log")
-        assert await run(system, url, Failing(), VERSIONS) == [(1,)]
+        assert await run(system, url, Failing(), SHOWN) == [(2,)]
         assert "have changed" not in (await cli(url, "list")).output
 
 

@@ -14,13 +14,13 @@ from actorkit._node.admin.projections import list_projections, set_paused
 from actorkit.cluster.member import Member, Status
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionStopped, Table, key, on
 from actorkit.projection.database.engine import engine_of
-from actorkit.projection.database.kept import DATABASE, STATE, database_id
+from actorkit.projection.database.kept import STATE
 from actorkit.projection.logs import event_sources
 from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.logs.reading import ShardReader
 from actorkit.projection.running import projector
 from actorkit.projection.tools.sinks import copy_place
-from tests.projection.kit import projector_of
+from tests.projection.kit import change_record, projector_of, records_in
 from tests.projection.nodes import IDS, SHARDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
@@ -223,8 +223,8 @@ def test_only_an_owner_that_runs_the_same_version_elsewhere_has_another_database
 
 async def test_a_database_keeps_its_id_but_a_copy_and_the_row_of_an_earlier_release_get_new_ones(nodes, tmp_path):
     async def id_in(engine):
-        async with engine.connect() as db:
-            return database_id(await db.scalar(sa.select(STATE.c.events)))
+        (record,) = await records_in(engine)
+        return record.database
 
     await nodes.start("a", Sink())
     engine = nodes.tables["a"].engine
@@ -239,7 +239,7 @@ async def test_a_database_keeps_its_id_but_a_copy_and_the_row_of_an_earlier_rele
         await copy.dispose()
     await nodes.stop("a")
     async with engine.begin() as db:
-        await db.execute(sa.update(STATE).values(events=["projected.pool/Reserved"]))
+        await db.execute(sa.update(STATE).values(events=["projected.pool/Reserved"], record=None))
     await engine.dispose()
     await nodes.start("b", Sink())
     assert await until(lambda: id_in(nodes.tables["b"].engine)) != first
@@ -249,14 +249,14 @@ async def test_a_check_keeps_the_events_and_the_id_that_another_node_has_registe
     await nodes.start("a", Occupancy)
     tables = nodes.tables["a"]
     await tables.caught_up(Occupancy, deadline_s=PATIENCE_S)
-    async with tables.engine.begin() as db:
-        state = (await db.execute(sa.select(STATE))).one()
-        registered = sorted([*state.events, "projected.pool/Added"])
-        await db.execute(sa.update(STATE).values(events=registered))
-    earlier = [each for each in state.events if not each.startswith(DATABASE)]
-    await projector_of(tables, "occupancy").health._register(SimpleNamespace(events=earlier, journal=state.journal))
-    async with tables.engine.connect() as db:
-        assert await db.scalar(sa.select(STATE.c.events)) == registered
+    (earlier,) = await records_in(tables.engine)
+    database = earlier.database
+    earlier.database = ""
+    await change_record(tables.engine, lambda stored: stored.handled.add("projected.pool/Added"))
+    await projector_of(tables, "occupancy").health._register(earlier)
+    (record,) = await records_in(tables.engine)
+    assert record.handled == earlier.handled | {"projected.pool/Added"}
+    assert record.database == database
 
 
 async def stall_a_read_of_all_shards(monkeypatch, may_read):

@@ -9,7 +9,6 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import DeclarationError
 from actorkit.projection import AtLeastOnce, Projection, Projections, Table, key, on
-from actorkit.projection.database import admin, kept
 
 pytestmark = pytest.mark.thorough
 
@@ -125,7 +124,7 @@ async def test_the_other_tables_of_a_projection_count_no_event_twice(url):
 
 @pytest.mark.long_cases("sqlite-dropped1", "postgresql-dropped0")
 @pytest.mark.parametrize("dropped", [["drafts"], ["drafts", "entries"]])
-async def test_only_an_operator_empties_a_table_whose_events_retention_may_have_removed(url, dropped):
+async def test_a_dropped_table_is_built_as_the_next_version_and_the_other_tables_stay(url, dropped):
     ledger = Ledger()
     async with ActorSystem("memory://", shards=2) as system:
         await system.get(Basket, "b").pay(40)
@@ -136,16 +135,12 @@ async def test_only_an_operator_empties_a_table_whose_events_retention_may_have_
                     await db.execute(sa.text(f"DROP VIEW {name}"))
                     await db.execute(sa.text(f"DROP TABLE {name}_1"))
         async with Projections(system, url, [ledger]) as tables:
-            if "entries" not in dropped:
-                assert "actorkit projection rebuild ledger" in await tables.problem(ledger)
-                async with kept.exclusive(tables.engine) as db:
-                    assert await db.scalar(sa.text("SELECT sum(units) FROM entries")) == 40
-                    assert await db.scalar(sa.select(kept.STATE.c.state)) != "complete"
-                    await db.run_sync(admin.rebuild, "ledger", 1)
             await tables.caught_up(ledger, deadline_s=60)
             async with tables.engine.connect() as db:
                 for name in ("entries", "drafts"):
                     assert await db.scalar(sa.text(f"SELECT sum(units) FROM {name}")) == 40
+                if "entries" not in dropped:
+                    assert await db.scalar(sa.text("SELECT sum(units) FROM entries_1")) == 40
 
 
 def test_a_table_a_projection_or_a_sink_that_skips_a_subclass_is_refused():

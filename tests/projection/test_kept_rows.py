@@ -1,4 +1,4 @@
-"""No rebuild loses the rows that a table keeps of deleted entities, also after retention has removed their events."""
+"""An operator can carry over the rows that a table keeps of deleted entities whose events retention has removed."""
 
 from datetime import timedelta
 
@@ -11,7 +11,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.projection import Projections, ProjectionSettings, Table, child_key, key, on
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import ask, is_soon
-from tests.projection.kit import cli, run
+from tests.projection.kit import cli, decide, run
 from tests.sharding.retention.kit import MovableClock
 
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
@@ -154,6 +154,7 @@ async def test_a_new_version_takes_over_the_rows_whose_events_are_gone(shop, url
     await shop.bill("stays", 5)
     await run(shop.system, url, Revenue)
     await shop.remove_events_of("acme")
+    await decide(shop.system, url, new, "carry-over", "revenue")
     with capture_logs() as logs:
         async with Projections(shop.system, url, [new]) as tables:
             await tables.caught_up(new)
@@ -179,6 +180,7 @@ async def test_an_id_that_was_used_again_counts_each_event_once(shop, url, old, 
     await run(shop.system, url, old)
     await shop.remove_events_of("acme")
     await shop.bill("acme", 1)
+    await decide(shop.system, url, new, "carry-over", "revenue")
     async with Projections(shop.system, url, [new], settings=ProjectionSettings(events_max=events_max)) as tables:
         await tables.caught_up(new)
         assert await ask(tables, ROWS) == rows
@@ -193,25 +195,34 @@ async def test_a_rollback_gets_the_rows_of_events_that_were_removed_meanwhile(sh
     await run(shop.system, url, Doubled)
     await shop.remove_events_of("acme")
     await shop.bill("stays", 5)
+    await decide(shop.system, url, Revenue, "carry-over", "revenue")
     assert await run(shop.system, url, Revenue, ROWS) == [("acme", 1460), ("stays", 5)]
 
 
-@pytest.mark.long_cases("sqlite-rebuild", "postgresql-rebuild twice", "postgresql-delete*")
+@pytest.mark.long_cases("sqlite-rebuild", "postgresql-rebuild twice")
 @pytest.mark.thorough
-@pytest.mark.parametrize("how", ["rebuild", "rebuild twice", "delete the cursors"])
-async def test_a_rebuild_in_place_keeps_the_rows(shop, url, how):
+@pytest.mark.parametrize("how", ["rebuild", "rebuild twice"])
+async def test_a_rebuild_corrects_the_rows_that_it_can_compute_and_carries_over_the_others(shop, url, how):
     await shop.bill("acme", 700, leaves=True)
     await shop.bill("acme", 30)
     await shop.bill("stays", 5)
     await run(shop.system, url, Revenue, "UPDATE revenue_1 SET cents = 0 WHERE id = 'stays'")
     await shop.remove_events_of("acme")
-    if how == "delete the cursors":
-        await run(shop.system, url, Revenue, "DELETE FROM actorkit_cursor")
-    else:
-        for _ in how.split():
-            assert (await cli(url, "rebuild", "revenue")).exit_code == 0
+    for _ in how.split():
+        assert (await cli(url, "rebuild", "revenue")).exit_code == 0
+    await decide(shop.system, url, Revenue, "carry-over", "revenue")
     assert await run(shop.system, url, Revenue, ROWS) == [("acme", 730), ("stays", 5)]
-    assert await run(shop.system, url, Revenue, "SELECT DISTINCT version FROM actorkit_cursor") == [(1,)]
+
+
+@pytest.mark.thorough
+@on_sqlite
+async def test_rows_without_a_position_are_neither_carried_over_nor_dropped(shop, url):
+    await shop.bill("acme", 700, leaves=True)
+    await run(shop.system, url, Revenue, "DELETE FROM actorkit_cursor")
+    await shop.remove_events_of("acme")
+    await decide(shop.system, url, Revenue, "accept-loss", "revenue")
+    assert await run(shop.system, url, Revenue, ROWS) == []
+    assert await run(shop.system, url, Revenue, "SELECT * FROM revenue_1") == [("acme", 700)]
 
 
 class Renamed(Table, name="revenue"):
@@ -238,6 +249,7 @@ async def test_rows_that_do_not_fit_keep_the_view_until_they_are_given_up(shop, 
     await shop.bill("acme", 700, leaves=True)
     await run(shop.system, url, Revenue)
     await shop.remove_events_of("acme")
+    await decide(shop.system, url, new, "carry-over", "revenue")
     async with Projections(shop.system, url, [new]) as tables:
         await tables.caught_up(new)
         assert await ask(tables, ROWS) == [("acme", 700)]
@@ -254,6 +266,7 @@ async def test_an_outage_of_the_journal_makes_no_dead_letter(shop, url, monkeypa
     await shop.bill("acme", 700, leaves=True)
     await run(shop.system, url, Revenue)
     await shop.remove_events_of("acme")
+    await decide(shop.system, url, Doubled, "carry-over", "revenue")
     read_starts = shop.system.store.read_starts
     errors = [JournalUnavailable("The database is down.")] * 3
 

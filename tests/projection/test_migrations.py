@@ -72,7 +72,7 @@ async def test_version_1_keeps_its_rows_and_ends_like_a_new_database(engine):
     migrated = await layout(engine)
     async with engine.begin() as db:
         assert (await db.execute(sa.select(SCHEMA))).all() == [(SCHEMA_VERSION,)]
-        assert (await db.execute(sa.select(STATE))).all() == [(*state.values(), "", False, None)]
+        assert (await db.execute(sa.select(STATE))).all() == [(*state.values(), "", False, None, None)]
         assert (await db.execute(sa.select(CURSOR))).all() == [("p", 1, 3, 7, "", "")]
         assert (await db.execute(sa.select(*LETTER.c[tuple(letter)]))).all() == [tuple(letter.values())]
         await db.run_sync(OWN.drop_all)

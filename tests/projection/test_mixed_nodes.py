@@ -13,7 +13,7 @@ from actorkit.cluster.member import Member, Status
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, on
 from actorkit.projection.logs import event_sources
 from actorkit.projection.logs.event_sources import NodeShards
-from actorkit.projection.running import projector, rollbacks
+from actorkit.projection.running import projector, showing
 from tests.projection.kit import cli, run
 from tests.projection.nodes import IDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
@@ -164,8 +164,8 @@ async def test_a_view_that_cannot_come_back_is_reported_and_does_not_stop_the_ro
 
 @on_sqlite
 async def test_a_separate_process_keeps_its_view_until_it_has_ended(nodes, monkeypatch):
-    monkeypatch.setattr(rollbacks, "_LOOK_S", 0)
-    monkeypatch.setattr(rollbacks, "_REPEAT_S", 0)
+    monkeypatch.setattr(showing, "_LOOK_S", 0)
+    monkeypatch.setattr(showing, "_REPEAT_S", 0)
     await nodes.start("old", Occupancy)
     old = nodes.tables["old"]
     async with Projections(nodes.journal, nodes.url, [Wider]) as separate:
@@ -173,7 +173,7 @@ async def test_a_separate_process_keeps_its_view_until_it_has_ended(nodes, monke
             await separate.caught_up(Wider, deadline_s=PATIENCE_S)
             assert await old.problem(Occupancy) == ""
             assert await shows(old, 2)
-    monkeypatch.setattr(rollbacks, "_SILENT_LOOKS", 2)
+    monkeypatch.setattr(showing, "_SILENT_LOOKS", 2)
     await until(lambda: shows(old, 1))
 
 

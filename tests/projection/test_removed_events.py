@@ -1,19 +1,22 @@
 """No reader passes events that retention has removed, until an operator accepts the loss."""
 
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
+from actorkit.errors import Unavailable
 from actorkit.projection import AtLeastOnce, Projection, Projections, ProjectionStopped, Table, key, on
 from tests.projection.boxes import ask
-from tests.projection.kit import cli, run
+from tests.projection.kit import cli, decide, run
 from tests.sharding.retention.kit import MovableClock
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("quick_checks")]
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+NOTE_REMOVALS = "actorkit.sharding.retention.old_events.note_removals"
 UNITS = "SELECT sum(units) FROM line"
 
 
@@ -197,7 +200,12 @@ async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove)
         with pytest.raises(ProjectionStopped):
             await tables.caught_up(new, deadline_s=PATIENCE_S)
         assert await ask(tables, UNITS) == [(10,)]
-        assert await db.scalar(sa.select(sa.func.sum(tables.table(new).c.units))) == 10
+        total = sa.select(sa.func.sum(tables.table(new).c.units))
+        with pytest.raises(Unavailable, match="accept-loss"):
+            await db.scalar(total)
+        async with Projections(system, url, [lines()]):
+            await tables.problem(new)
+            assert await db.scalar(total) == 10
     await stops_until_accepted(system, url, new, "lines", 2)
     assert await run(system, url, new, UNITS) == [(1,)]
     await stops_until_accepted(system, url, lines(3), "lines", 3)
@@ -205,31 +213,30 @@ async def test_a_new_version_that_lacks_events_is_not_shown(system, url, remove)
 
 
 @on_sqlite
-@pytest.mark.parametrize(
-    ("reader", "name", "asks"),
-    [(lines(), "lines", True), (LikeATable(), "line", True), (kept(), "line", False), (Living, "line", False)],
-    ids=["projection", "projection like a table", "kept rows", "deleted rows"],
-)
-async def test_a_rebuild_asks_before_it_deletes_the_only_copy(system, url, remove, reader, name, asks):
+@pytest.mark.parametrize(("reader", "name"), [(lines(), "lines"), (LikeATable(), "line"), (kept(), "line")])
+async def test_a_rebuild_that_lacks_events_leaves_the_running_version_alone(system, url, remove, reader, name):
     await system.get(Order, "a").sell(9)
-    await run(system, url, reader)
-    await remove("a")
-    result = await cli(url, "rebuild", name)
-    assert ("loses for good" in result.output) == asks
-    assert result.exit_code == int(asks)
-    if asks:
-        assert await run(system, url, reader, UNITS) == [(9,)]
-        assert (await cli(url, "rebuild", name, "--yes")).exit_code == 0
-        await stops_until_accepted(system, url, reader, name)
+    async with Projections(system, url, [reader]) as tables:
+        await tables.caught_up(reader, deadline_s=PATIENCE_S)
+        await remove("a")
+        assert (await cli(url, "rebuild", name)).exit_code == 0
+        with pytest.raises(ProjectionStopped, match=f"accept-loss {name} --version 2"):
+            await tables.caught_up(reader, deadline_s=PATIENCE_S)
+        assert await ask(tables, f"SELECT sum(units) FROM {tables.table(reader)}") == [(9,)]
+        assert (await cli(url, "drop", name, "--version", "2")).exit_code == 0
+        await tables.caught_up(reader, deadline_s=PATIENCE_S)
+        assert await tables.problem(reader) == ""
+        assert await ask(tables, UNITS) == [(9,)]
 
 
 @on_sqlite
-async def test_a_removal_without_a_note_stops_a_reader_too(system, url, remove):
-    """Release 0.10.0 writes no notes, and a copy of the journal has none."""
+async def test_a_removal_without_a_note_stops_a_reader_too(system, url, remove, monkeypatch):
+    """Release 0.10.0 writes no notes."""
     await run(system, url, Mails())
     await system.get(Order, "a").sell(9)
-    await remove("a")
-    assert await system.store.delete_snapshots("actorkit.removed") == 1
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(NOTE_REMOVALS, AsyncMock())
+        await remove("a")
     await system.get(Order, "b").view()
     await remove("b")
     await stops_until_accepted(system, url, Mails(), "mails")
@@ -250,12 +257,12 @@ async def test_a_loss_counts_after_keep_deleted_was_taken_off(system, url, remov
 
 
 @on_sqlite
-async def test_an_upgrade_does_not_stop_for_events_that_were_read(system, url, remove):
+async def test_an_upgrade_does_not_stop_for_events_that_were_read(system, url, remove, monkeypatch):
     """Release 0.10.0 writes neither marks nor notes."""
     await system.get(Order, "a").sell(9)
-    await run(system, url, lines(), "UPDATE actorkit_projection SET events = replace(events, '!built', 'other')")
+    await run(system, url, lines(), "UPDATE actorkit_projection SET record = NULL")
+    monkeypatch.setattr(NOTE_REMOVALS, AsyncMock())
     await remove("a")
-    await system.store.delete_snapshots("actorkit.removed")
     assert await run(system, url, lines(), UNITS) == [(9,)]
 
 
@@ -269,11 +276,22 @@ async def test_a_dead_letter_whose_event_is_removed_stops_the_sink(system, url, 
 
 
 @on_sqlite
-@pytest.mark.parametrize("reader", [Mails(), lines(), kept()], ids=["sink", "projection", "kept rows"])
-async def test_a_new_reader_starts_with_what_there_is(system, url, remove, reader):
+@pytest.mark.parametrize("reader", [Mails(), Living], ids=["sink", "deleted rows"])
+async def test_a_new_sink_and_a_table_that_deletes_its_rows_start_with_what_there_is(system, url, remove, reader):
     await system.get(Order, "a").sell(9)
     await remove("a")
     assert await run(system, url, reader, "SELECT problem FROM actorkit_projection") == [("",)]
+
+
+@on_sqlite
+@pytest.mark.parametrize("has_retention", [True, False])
+@pytest.mark.parametrize(("reader", "name"), [(lines(), "lines"), (kept(), "line")], ids=["projection", "kept rows"])
+async def test_a_first_build_that_lacks_events_stops(system, url, remove, monkeypatch, reader, name, has_retention):
+    await system.get(Order, "a").sell(9)
+    await remove("a")
+    if not has_retention:
+        monkeypatch.setattr(Order, "__keep__", None)
+    await stops_until_accepted(system, url, reader, name)
 
 
 @on_sqlite
@@ -317,6 +335,7 @@ async def test_rows_that_only_a_version_has_which_was_never_shown_are_taken_over
         await system.get(Order, id).close()
     assert await run(system, url, kept(0), UNITS) == [(5,)]
     await remove()
+    await decide(system, url, kept(last), "carry-over", "line", "--from", "2")
     assert await run(system, url, kept(last), UNITS) == [(10,)]
 
 
@@ -329,9 +348,13 @@ async def test_the_version_with_the_only_copy_of_a_row_stays(system, url, remove
     await system.get(Order, "a").close()
     await run(system, url, kept())
     await remove()
-    for table in (kept(0.5), kept(0.25), Living, Doubled):
+    for table in (kept(0.5), kept(0.25)):
+        await decide(system, url, table, "carry-over", "line")
+        await run(system, url, table)
+    for table in (Living, Doubled):
         await run(system, url, table)
     assert await run(system, url, Doubled, "SELECT sum(units) FROM line_3") == [(5,)]
+    await decide(system, url, kept(0.1), "carry-over", "line", "--from", "3")
     assert await run(system, url, kept(0.1), UNITS) == [(5,)]
 
 
@@ -344,6 +367,7 @@ async def test_rows_are_taken_over_a_batch_at_a_time(system, url, remove):
     await run(system, url, kept())
     await remove()
     new = kept(0.5)
+    await decide(system, url, new, "carry-over", "line")
     statements = []
     tables = Projections(system, url, [new])
     sa.event.listen(tables.engine.sync_engine, "before_cursor_execute", lambda *call: statements.append(call[2]))

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 from sqlalchemy import event
@@ -146,7 +147,7 @@ async def test_the_others_go_on_while_a_table_is_paused_and_rebuilt(system, url)
 
 @on_postgres
 @pytest.mark.usefixtures("quick_checks")
-@pytest.mark.parametrize("change", [admin.rebuild, admin.accept])
+@pytest.mark.parametrize("change", [partial(admin.rebuild, cause="a test"), admin.accept])
 async def test_a_slow_change_to_one_table_holds_up_no_other(system, url, change):
     first, _, last = declared = tables_of(3)
     async with Projections(system, url, declared) as tables:

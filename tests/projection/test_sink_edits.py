@@ -3,17 +3,15 @@
 import asyncio
 
 import pytest
-import sqlalchemy as sa
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit._node.admin.projections import set_paused
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionSettings, events, on
-from actorkit.projection.database.kept import STATE, listed_events
 from actorkit.projection.running import sink_events
 from tests.projection.boxes import Box, Other, Put
-from tests.projection.kit import projector_of
+from tests.projection.kit import change_record, records_in
 from tests.projection.pools import Pool, Reserved
 from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
@@ -130,15 +128,20 @@ async def test_a_process_that_imports_only_some_entities_of_its_handler_keeps_th
 
 
 async def list_event(sinks, name):
-    async with sinks.engine.begin() as db:
-        stored = await db.scalar(sa.select(STATE.c.events))
-        await db.execute(sa.update(STATE).values(events=[*stored, name]))
+    await change_record(sinks.engine, lambda stored: stored.handled.add(name))
 
 
 def lacking_other(system, url, sink):
     """Projections whose program does not declare the event ``Other``."""
     sinks = Projections(system, url, [sink])
-    projector_of(sinks, "edited")._letters.sink_events._declared.remove("trouble.box/trouble.other")
+    new_projector = sinks._projector
+
+    def lacking(*arguments):
+        projector = new_projector(*arguments)
+        projector._letters.sink_events._declared.remove("trouble.box/trouble.other")
+        return projector
+
+    sinks._projector = lacking
     return sinks
 
 
@@ -205,8 +208,8 @@ async def test_resuming_forgets_a_handler_that_was_added(system, sinks_url):
         async with Projections(system, sinks_url, [sink]) as sinks:
             await sinks.caught_up(sink, deadline_s=PATIENCE_S)
     await set_paused(sinks.engine, "edited", 1, paused=False)
-    async with sinks.engine.connect() as db:
-        assert listed_events(await db.scalar(sa.select(STATE.c.events))) == set()
+    (record,) = await records_in(sinks.engine)
+    assert record.handled == set()
     await sinks.engine.dispose()
 
 

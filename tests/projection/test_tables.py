@@ -250,8 +250,8 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
 
         await until(is_right)
         assert "1 marked to be dropped" in (await told("dead-letters", "drop", "--all")).output
-        assert "occupancy 1 will pause" in (await told("projection", "pause", "occupancy")).output
-        assert re.search(r"occupancy\W+1\W+paused", (await told("projection", "list")).output)
+        assert "occupancy 2 will pause" in (await told("projection", "pause", "occupancy")).output
+        assert re.search(r"occupancy\W+2\W+paused", (await told("projection", "list")).output)
         assert "no projection nothing" in (await told("projection", "resume", "nothing")).output
 
 

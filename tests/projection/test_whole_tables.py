@@ -16,11 +16,9 @@ from actorkit._node.console.lag import LagWatch
 from actorkit.cli.serving import CommandSystem
 from actorkit.errors import Unavailable
 from actorkit.projection import Projection, Projections, Table, key, on
-from actorkit.projection.database import admin
 from actorkit.projection.database.kept import STATE
 from actorkit.projection.logs.event_sources import NodeShards
 from actorkit.projection.running.projector import Projector
-from actorkit.projection.tools import rebuilding
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import cli, projector_of, run
 from tests.projection.nodes import Nodes
@@ -88,7 +86,7 @@ async def test_the_shown_version_stands_in_until_the_edited_one_has_caught_up(sy
     await run(system, url, edited(1))
     new = edited(2)
     building.clear()
-    async with Projections(system, url, [new]) as tables:
+    async with Projections(system, url, [edited(1)]), Projections(system, url, [new]) as tables:
         table = tables.table(new)
         kept = total_of(table)
         assert await scalar(tables.engine, kept) == 3
@@ -108,7 +106,7 @@ async def test_each_kind_of_query_leaves_the_stand_in_although_the_view_stays(sy
     await run(system, url, edited(1))
     new = edited(2)
     building.clear()
-    async with Projections(system, url, [new]) as tables:
+    async with Projections(system, url, [edited(1)]), Projections(system, url, [new]) as tables:
         table = tables.table(new)
         other = table.alias()
         row = mapped(table)
@@ -171,48 +169,29 @@ async def test_a_rollback_does_not_read_its_outdated_rows(system, url, building)
     await run(system, url, edited(2))
     building.clear()
     async with Projections(system, url, [old]) as tables:
-        assert await scalar(tables.engine, total_of(tables.table(old))) == 8
+        with pytest.raises(Unavailable, match="being built"):
+            await scalar(tables.engine, total_of(tables.table(old)))
+        async with Projections(system, url, [edited(2)]):
+            await tables.problem(old)
+            assert await scalar(tables.engine, total_of(tables.table(old))) == 8
         building.set()
         await tables.caught_up(old)
         assert await scalar(tables.engine, total_of(tables.table(old))) == 4
 
 
 @on_sqlite
-async def test_a_complete_table_stays_readable_through_a_pause_and_a_restart(system, url, building):
+async def test_a_complete_table_is_readable_at_once_after_a_restart_unless_it_is_paused(system, url, building):
     table = edited(1)
     await run(system, url, table)
     await system.get(Box, "d").put(1)
     building.clear()
-    for command in ("pause", "resume"):
-        await cli(url, command, "totals")
-        async with Projections(system, url, [table]) as tables:
-            assert await scalar(tables.engine, total_of(tables.table(table))) == 3
-
-
-@pytest.mark.long_cases("postgresql")
-async def test_queries_stop_before_a_rebuild_empties_the_table(system, url, building, monkeypatch):
-    table = edited(1)
-    rebuild = admin.rebuild
-    reasons = []
-
-    def noting(*arguments):
-        reasons.append(projector_of(tables, "totals").health.wholeness.why_not)
-        rebuild(*arguments)
-
-    monkeypatch.setattr(rebuilding, "_NOTICE_S", 2)
-    monkeypatch.setattr(admin, "rebuild", noting)
+    await cli(url, "pause", "totals")
     async with Projections(system, url, [table]) as tables:
-        await tables.caught_up(table)
-        kept = total_of(tables.table(table))
-        assert await scalar(tables.engine, kept) == 3
-        building.clear()
-        assert (await cli(url, "rebuild", "totals")).exit_code == 0
-        assert "rebuild" in reasons[0]
-        with pytest.raises(Unavailable):
-            await scalar(tables.engine, kept)
-        building.set()
-        await tables.caught_up(table)
-        assert await scalar(tables.engine, kept) == 3
+        with pytest.raises(Unavailable, match="actorkit projection resume totals"):
+            await scalar(tables.engine, total_of(tables.table(table)))
+    await cli(url, "resume", "totals")
+    async with Projections(system, url, [table]) as tables:
+        assert await scalar(tables.engine, total_of(tables.table(table))) == 3
 
 
 @pytest.mark.long_cases("postgresql")
@@ -240,7 +219,7 @@ async def test_the_tables_of_a_projection_are_guarded_too(system, url, building)
 
     await run(system, url, Lines())
     building.clear()
-    async with Projections(system, url, [Raised()]) as tables:
+    async with Projections(system, url, [Lines()]), Projections(system, url, [Raised()]) as tables:
         assert await scalar(tables.engine, total_of(tables.table(Raised.lines))) == 3
         with pytest.raises(Unavailable):
             await scalar(tables.engine, total_of(Raised.lines))
@@ -328,7 +307,7 @@ async def test_a_replaced_version_has_no_lag_and_no_dead_letters(system, url):
 
 
 @on_sqlite
-async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url, monkeypatch):
+async def test_the_first_look_at_a_table_that_nobody_runs_says_so(url, monkeypatch):
     monkeypatch.setattr("actorkit._node.console.lag._PROBE_S", 0)
     clock = MovableClock()
     clock.skip(days=-1)
@@ -337,14 +316,14 @@ async def test_the_first_look_at_a_table_that_nobody_runs_finds_it_stalled(url, 
         await run(system, url, edited(1))
         await system.get(Box, "a").put(1)
         (database,) = await LagWatch(system.store, lambda: [tables.engine], MemberWatch(system.store).members).read()
-        assert [each.status for each in database.projections] == ["stalled"]
-        # Only the version that is being built needs a process.
+        assert [each.status for each in database.projections] == ["not running"]
+        assert "actorkit projection drop totals --version 1" in database.projections[0].explanation
         async with tables.engine.begin() as db:
             shown = (await db.execute(sa.select(STATE))).one()._asdict()
             await db.execute(sa.insert(STATE).values(shown | {"version": 2, "shown": False, "state": "filling"}))
         (database,) = await LagWatch(system.store, lambda: [tables.engine], MemberWatch(system.store).members).read()
         await tables.engine.dispose()
-        assert [each.status for each in database.projections] == ["being replaced", "stalled"]
+        assert [each.status for each in database.projections] == ["frozen", "not running"]
 
 
 @on_sqlite

@@ -40,5 +40,10 @@ class VersionedTable(sa.Table):
     def fullname(self) -> str:  # type: ignore[override]
         return self.key
 
+    @property
+    def description(self) -> str:  # type: ignore[override]
+        """The text of ``str(table)``, which SQLAlchemy would remember."""
+        return self.name
+
     def _gen_cache_key(self, anon_map: Any, bindparams: Any) -> Any:
         return *super()._gen_cache_key(anon_map, bindparams), self.name
