@@ -171,6 +171,7 @@ async def test_each_event_counts_once_whichever_statement_is_the_last(system, ur
             for each in waits:
                 each.cancel()
             await asyncio.gather(*waits, return_exceptions=True)
+            sa.event.remove(tables.engine.sync_engine, "before_cursor_execute", die)
         return died.is_set()
 
     for statement in count(1):

@@ -147,7 +147,7 @@ async def test_a_failing_event_stops_the_whole_projection_until_it_is_fixed(url)
         async with Projections(system, url, [trail], settings=settings) as tables:
             with pytest.raises(ProjectionStopped, match="a dead letter"):
                 await tables.caught_up(trail)
-            assert await ask(tables, "SELECT * FROM trail ORDER BY n") == [(n, n) for n in range(7)]
+            assert await ask(tables, "SELECT * FROM trail_1 ORDER BY n") == [(n, n) for n in range(7)]
         trail.fails_at = None
         async with Projections(system, url, [trail], settings=settings) as tables:
             await tables.caught_up(trail)

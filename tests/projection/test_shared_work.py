@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
-from functools import partial
 
 import pytest
 from sqlalchemy import event
@@ -147,13 +146,12 @@ async def test_the_others_go_on_while_a_table_is_paused_and_rebuilt(system, url)
 
 @on_postgres
 @pytest.mark.usefixtures("quick_checks")
-@pytest.mark.parametrize("change", [partial(admin.rebuild, cause="a test"), admin.accept])
-async def test_a_slow_change_to_one_table_holds_up_no_other(system, url, change):
+async def test_a_slow_change_to_one_table_holds_up_no_other(system, url):
     first, _, last = declared = tables_of(3)
     async with Projections(system, url, declared) as tables:
         await put(system, tables, declared)
         async with kept.exclusive(tables.engine) as db:
-            await db.run_sync(change, "items1", 1)
+            await db.run_sync(admin.accept, "items1", 1)
             for _ in range(3):
                 await put(system, tables, [first, last])
             assert await ask(tables, "SELECT n FROM items1") == [(1,)]

@@ -61,7 +61,7 @@ async def test_rows_are_compared_by_their_values_and_a_table_that_is_behind_is_n
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_checks")
-async def test_an_entity_is_compared_again_after_a_drop_and_a_rebuild_keeps_its_record(url: str) -> None:
+async def test_an_entity_is_compared_again_after_a_drop_and_a_rebuild_drops_the_event_again(url: str) -> None:
     async def actorkit(*arguments: str) -> str:
         return (await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--database", url])).output
 
@@ -84,5 +84,7 @@ async def test_an_entity_is_compared_again_after_a_drop_and_a_rebuild_keeps_its_
             await db.execute(sa.update(tables.table(Takings)).values(total=9))
         assert len((await verified())[2]) == 1
         await actorkit("projection", "rebuild", "takings")
-        await until(lambda: letters_are("dropped before", "parked"))
+        await until(lambda: letters_are("dropped", "dropped"))
+        await tables.caught_up(Takings)
+        assert await verified() == (1, 0, [])
         assert "version 9 of takings" in await actorkit("projection", "drop", "takings", "--version", "9")

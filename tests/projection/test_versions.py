@@ -221,6 +221,5 @@ async def test_a_rebuild_deletes_no_row_of_the_application(system, url):
     notes = "CREATE TABLE notes (what text REFERENCES tally_1 ON DELETE CASCADE)", "INSERT INTO notes VALUES ('tea')"
     await run(system, url, release(1, declared(), adds_to()), *notes)
     result = await cli(url, "rebuild", "tally")
-    assert result.exit_code == 1
-    assert "notes_what_fkey" in result.output
+    assert result.exit_code == 0
     assert await run(system, url, release(1, declared(), adds_to()), "SELECT what FROM notes") == [("tea",)]

@@ -12,6 +12,8 @@ from tests.transactions.ledger import Ledger
 
 SMALL = tuned(ProjectionSettings, events_max=3, poll_s=0.005)
 EVENTS = "SELECT pocket, version, cents FROM ledger ORDER BY n"
+FIRST_BUILD = EVENTS.replace("ledger", "ledger_1")
+"""A version that has not caught up has no view."""
 
 
 async def reads_of_plain_merge(store, records_max):
@@ -43,4 +45,4 @@ async def stop_at(cents, journal, url, settings=SMALL):
     async with Projections(journal, url, [ledger], settings=settings) as tables:
         with pytest.raises(ProjectionStopped, match="a dead letter"):
             await tables.caught_up(ledger)
-        return await ask(tables, EVENTS), ledger
+        return await ask(tables, FIRST_BUILD), ledger

@@ -23,7 +23,7 @@ from tests.replication.kit import cli as command_line
 from tests.support.waiting import until
 from tests.transactions.bank import Wallet
 from tests.transactions.ledger import Booked, Ledger, Pocket, run_sql, scribe_of, stream, transfer
-from tests.transactions.reading import EVENTS, SMALL, caught_up, stop_at
+from tests.transactions.reading import EVENTS, FIRST_BUILD, SMALL, caught_up, stop_at
 
 pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
@@ -44,7 +44,7 @@ async def scribe(journal):
 
 async def total_of(tables):
     """The number of rows, after checking their sum in the same snapshot."""
-    [(rows, cents)] = await ask(tables, "SELECT count(*), coalesce(sum(cents), 0) FROM ledger")
+    [(rows, cents)] = await ask(tables, "SELECT count(*), coalesce(sum(cents), 0) FROM ledger_1")
     assert (cents, rows % 4) == (0, 0)
     return rows
 
@@ -230,7 +230,7 @@ async def test_a_damaged_description_stalls_it_before_the_transaction(scribe, jo
     await run_sql(journal, "UPDATE record SET outcome = substr(outcome, 2) WHERE log = 2")
     async with Projections(journal, url, [ledger := Ledger()]) as tables:
         assert "journal verify" in await until(lambda: tables.problem(ledger))
-        assert await ask(tables, EVENTS) == first
+        assert await ask(tables, FIRST_BUILD) == first
 
 
 @pytest.mark.slow

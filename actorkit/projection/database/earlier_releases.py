@@ -27,7 +27,7 @@ def convert(version: Version, events: Sequence[str]) -> None:
     version.skipped.update(marks["skipped"])
     version.lists_skipped |= "lists-skipped" in marks
     version.is_built = "built" in marks or version.phase is Phase.COMPLETE
-    version.is_shown_by_node |= "shown-by-node" in marks
+    version.is_shown_by_node = "shown-by-node" in marks
     version.is_rolled_back = "rolled-back" in marks
     version.keeps_rows |= "keeps-rows" in marks
     version.is_table |= "is-table" in marks or "value" in marks
@@ -72,10 +72,12 @@ def shared_events(version: Version, events: Sequence[str]) -> list[str]:
 
     A version that no earlier release has run lists none. That release would take it for a table that deletes its rows.
     """
-    if not _has_run(events):
-        return [*events]
-    marks = [each for each in events if each.startswith("!") and not each.startswith("!handles:")]
-    return sorted({*marks, *version.handled})
+    shared = {each for each in events if each.startswith("!") and not each.startswith(("!handles:", "!shown-by-node"))}
+    if _has_run(events):
+        shared |= version.handled
+    if version.is_shown_by_node:
+        shared.add("!shown-by-node")  # A node of 0.11.0 that returns then takes the views back.
+    return sorted(shared)
 
 
 def _has_run(events: Sequence[str]) -> bool:
