@@ -3,7 +3,8 @@
 ``Table`` declares an entity's rows, ``Projection`` runs SQL for each event, and ``AtLeastOnce`` delivers events to
 other systems. ``Projections`` runs them. Start reading at ``running/projector.py``.
 
-``outputs`` gives those three kinds one interface, and ``queries`` guards their tables.
+``outputs`` gives those three kinds one interface, which ``table_outputs`` and ``handler_outputs`` implement.
+``queries`` guards their tables.
 The subpackages follow, and each imports only those below it:
 
 - ``tools``: what an operator runs from outside.

@@ -16,21 +16,32 @@ from sqlalchemy.sql.compiler import SQLCompiler
 
 from actorkit.errors import Unavailable
 from actorkit.projection.database.postgres_names import RUNNING
-from actorkit.projection.database.versioned_table import Place, VersionedTable
+from actorkit.projection.database.renaming import BOOKKEEPING, with_tables
 from actorkit.projection.running.lineage import Lineage
 
 
-class QueriedTable(VersionedTable):
+class QueriedTable(sa.Table):
     """Names a version's table once that is whole. Until then it names the view of the shown version, or raises."""
 
     inherit_cache = True
     view: str
     lineage: Lineage
 
+    @property
+    def name(self) -> str:  # type: ignore[override]
+        """The table of the version that queries read."""
+        if "lineage" not in vars(self):
+            return str(vars(self)["name"])
+        return self.lineage.read.output.tables[self.view].name
+
+    @name.setter
+    def name(self, name: str) -> None:
+        vars(self)["name"] = name
+
     def _gen_cache_key(self, anon_map: Any, bindparams: Any) -> Any:
         if self.lineage.read.health.wholeness.why_not:
             anon_map[NO_CACHE] = True
-        return super()._gen_cache_key(anon_map, bindparams)
+        return *super()._gen_cache_key(anon_map, bindparams), self.name
 
     def readable_name(self) -> str:
         """Raises ``Unavailable`` if no version can be read."""
@@ -51,10 +62,9 @@ def queried_table(view: str, lineage: Lineage) -> QueriedTable:
         sa.Column(each.name, each.type, key=each.key, primary_key=each.primary_key, nullable=each.nullable)
         for each in table.columns
     ]
-    queried = QueriedTable.of(sa.Table(table.name, sa.MetaData(), *columns, schema=table.schema))
+    queried = QueriedTable(table.name, sa.MetaData(), *columns, schema=table.schema)
     queried.view = view
     queried.lineage = lineage
-    lineage.keep_current(queried.place, view)
     return queried
 
 
@@ -70,20 +80,28 @@ def _compile(table: QueriedTable, compiler: SQLCompiler, **options: Any) -> str:
     return f"{view} AS {own}"
 
 
-def guard(engine: sa.Engine, places: Collection[Place], lineage: Lineage) -> None:
-    """Refuses queries of a ``Projection``'s own attributes, which its handlers use too, while they are not whole."""
+def guard(engine: sa.Engine, tables: Collection[sa.Table], lineage: Lineage) -> None:
+    """Points a ``Projection``'s own attributes at the right version, and refuses queries while that is not whole."""
+    names = {table.name for table in tables}
 
     def check(db: sa.Connection, statement: object, *_: object) -> None:
-        if RUNNING in db.get_execution_options():
-            return
-        # The process may run the same class with another database.
-        lineage.point_places()
-        if lineage.read.health.wholeness.why_not and isinstance(statement, sa.SelectBase):
+        is_whole = not lineage.read.health.wholeness.why_not
+        if not is_whole and isinstance(statement, sa.SelectBase) and BOOKKEEPING not in db.get_execution_options():
             for each in visitors.iterate(statement):
-                if isinstance(each, VersionedTable) and each.place in places:
+                if isinstance(each, sa.Table) and not isinstance(each, QueriedTable) and each.name in names:
                     raise unavailable(each.name, lineage)
 
+    def rename(db: sa.Connection, _: object, statement: str, parameters: Any, *__: object) -> tuple[str, Any]:
+        options = db.get_execution_options()
+        name, version = options.get(RUNNING, ("", 0))
+        if name == lineage.read.output.name:
+            statement = with_tables(statement, lineage.output_of(version).renamed)
+        elif name or BOOKKEEPING not in options:
+            statement = with_tables(statement, lineage.read.output.renamed)
+        return statement, parameters
+
     event.listen(engine, "before_execute", check)
+    event.listen(engine, "before_cursor_execute", rename, retval=True)
 
 
 def unavailable(name: str, lineage: Lineage) -> Unavailable:

@@ -16,7 +16,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, child_key, key, on
 from tests.compatibility.history import PREVIOUS_RELEASE, PROJECT, unpack_release
 from tests.projection.boxes import Box, Put, ask
-from tests.projection.kit import run, table
+from tests.projection.kit import cli, run, table
 from tests.support.tuning import tuned
 from tests.support.waiting import PATIENCE_S, until
 
@@ -206,3 +206,37 @@ async def test_the_view_comes_back_for_an_old_node_and_switches_when_that_has_go
                 await next_step()
             await tables.caught_up(items, deadline_s=PATIENCE_S)
             assert await ask(tables, "SELECT version FROM actorkit_projection WHERE shown") == [(2,)]
+
+
+WITH_SQL = (
+    OLD.replace("[Items]", "[Lines()]")
+    .replace("caught_up(Items)", "caught_up(Lines)")
+    .replace(
+        "async def main",
+        """
+import sqlalchemy as sa
+from actorkit.projection import Projection
+
+class Lines(Projection):
+    lines = sa.Table("lines", sa.MetaData(), sa.Column("n", sa.Integer))
+
+    @on(Put)
+    async def put(self, event: Put, db) -> None:
+        await db.execute(self.lines.insert().values(n=event.number))
+
+async def main""",
+    )
+)
+
+
+async def test_the_upgrade_alone_reports_no_changed_handler(tmp_path):
+    program = tmp_path / "program.py"
+    program.write_text(WITH_SQL)
+    url = f"sqlite:///{tmp_path}/tables.db"
+    command = [sys.executable, program, f"sqlite:///{tmp_path}/j.db", url, "writing"]
+    for tree in (unpack_release(PREVIOUS_RELEASE, tmp_path / "release"), PROJECT):
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
+        await asyncio.to_thread(subprocess.run, command, env=environment, input=b"\n", check=True, timeout=PATIENCE_S)
+    listed = (await cli(url, "list")).output
+    assert "complete" in listed
+    assert "have changed" not in listed

@@ -6,11 +6,14 @@ import asyncpg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import registry
 
 from actorkit import ActorSystem, writes
 from actorkit._node.admin.cluster import MemberWatch
 from actorkit._node.console.lag import LagWatch
-from actorkit.projection import Projection, Projections, on
+from actorkit.projection import Cause, Projection, Projections, on
+from actorkit.projection.database.renaming import with_tables
 from actorkit.projection.running import retirement
 from actorkit.projection.running.projector import Projector
 from tests.projection.boxes import Box, Put, ask, is_soon
@@ -27,12 +30,27 @@ class Lines(Projection, name="items"):
     lines = sa.Table("items", sa.MetaData(), sa.Column("n", sa.Integer))
 
     def __init__(self):
-        self.insert = self.lines.insert()
+        self.insert = sa.text(f"INSERT INTO {self.lines} VALUES (:n)")
 
     @on(Put)
     async def put(self, event: Put, db) -> None:
         await db.execute(self.insert, {"n": event.number})
-        await db.execute(sa.text(f"DELETE FROM {Lines.lines} WHERE n = 0"))
+
+
+class Mapped(Projection, name="items"):
+    lines = sa.Table("items", sa.MetaData(), sa.Column("id", sa.Text, primary_key=True), sa.Column("n", sa.Integer))
+
+    @on(Put)
+    async def put(self, event: Put, cause: Cause, db) -> None:
+        async with AsyncSession(db) as session:
+            session.add(Line(id=cause.id, n=event.number))
+            await session.flush()
+
+
+class Line: ...
+
+
+registry().map_imperatively(Line, Mapped.lines)
 
 
 @pytest.fixture
@@ -65,14 +83,14 @@ async def statuses(system, tables):
 
 
 @pytest.mark.verifies("P18")
-@pytest.mark.parametrize("declared", [table(), Lines()], ids=["table", "projection"])
+@pytest.mark.parametrize("declared", [table(), Lines(), Mapped()], ids=["table", "text", "mapped"])
 async def test_readers_get_current_rows_throughout_a_rebuild(system, url, held, monkeypatch, declared):
     monkeypatch.setattr(retirement, "_MOVING_S", 0)
     async with Projections(system, url, [declared]) as tables:
         await tables.caught_up(declared, deadline_s=PATIENCE_S)
         kept = [sa.select(sa.func.sum(tables.table(declared).c.n)), sa.text(TOTAL)]
-        if isinstance(declared, Lines):
-            kept.append(sa.select(sa.func.sum(Lines.lines.c.n)))
+        if isinstance(declared, Projection):
+            kept.append(sa.select(sa.func.sum(declared.lines.c.n)))
         async with tables.engine.begin() as db:
             await db.exec_driver_sql("UPDATE items_1 SET n = n + 100")
         held.add(2)
@@ -185,3 +203,48 @@ async def test_the_console_says_that_the_view_is_frozen_behind_a_stopped_version
         assert "old rows" in old.explanation
         assert "Version 2 is to replace it, but is stopped" in old.explanation
         assert new.status == "stopped"
+
+
+def test_only_identifiers_are_renamed():
+    statement = """SELECT "t_1".n, t_10, 'it''s t_1' FROM t_1 /* t_1 isn't */ JOIN t_1 t_1_1 -- t_1"""
+    expected = """SELECT "t_2".n, t_10, 'it''s t_1' FROM t_2 /* t_1 isn't */ JOIN t_2 t_1_1 -- t_1"""
+    assert with_tables(statement, {"t_1": "t_2"}) == expected
+
+
+@on_sqlite
+async def test_a_rebuild_can_be_given_up_after_its_switch_and_begun_again(system, url):
+    items = table()
+    async with Projections(system, url, [items]) as tables:
+        total = sa.select(sa.func.sum(tables.table(items).c.n))
+        for number, command in enumerate([["rebuild"], ["drop", "--version", "2"], ["rebuild"]], 4):
+            assert (await cli(url, *command, "items")).exit_code == 0
+            await system.get(Box, "a").put(1)
+            await tables.caught_up(items, deadline_s=PATIENCE_S)
+            assert await scalar(tables, total) == number
+            assert await ask(tables, TOTAL) == [(number,)]
+        assert await ask(tables, SHOWN) == [(2,)]
+
+
+@on_sqlite
+async def test_a_rebuild_means_the_running_code_although_earlier_code_has_started_since(system, url):
+    await run(system, url, table())
+    async with Projections(system, url, [table(version=2)]):
+        async with Projections(system, url, [table()]):
+            pass
+        assert "items 2 is being rebuilt" in (await cli(url, "rebuild", "items")).output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("url", ["postgresql"], indirect=True)
+async def test_a_snapshot_from_before_a_rebuild_keeps_its_rows(system, url):
+    items = table()
+    async with Projections(system, url, [items]) as tables, tables.engine.connect() as report:
+        await tables.caught_up(items, deadline_s=PATIENCE_S)
+        await report.execution_options(isolation_level="REPEATABLE READ")
+        await report.exec_driver_sql("SELECT 1")
+        await cli(url, "rebuild", "items")
+        await tables.caught_up(items, deadline_s=PATIENCE_S)
+        assert await report.scalar(sa.select(sa.func.sum(tables.table(items).c.n))) == 3
+        assert await report.scalar(sa.text(TOTAL)) == 3
+        await report.rollback()
+        await is_soon(tables, SHOWN, [(2,)])

@@ -10,13 +10,13 @@ import sqlalchemy as sa
 from msgspec import field
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
-from actorkit._node.admin.projections import dead_letters
+from actorkit._node.admin.projections import dead_letters, resolve_dead_letters
 from actorkit.errors import DeclarationError
 from actorkit.projection import Cause, Projections, ProjectionSettings, Table, child_key, key, on
 from actorkit.projection.rows import states
 from actorkit.projection.rows.row_store import RowStore
 from actorkit.projection.tools.verifying import verify_table
-from tests.projection.boxes import ask
+from tests.projection.boxes import ask, is_soon
 from tests.projection.kit import SHOWN, cli, run
 from tests.sharding.retention.docks import DAY, Dock, Rentals, Tenfold, dock_class, station
 from tests.sharding.retention.kit import MovableClock
@@ -274,3 +274,28 @@ async def test_after_a_restore_the_table_is_right_without_an_operator(tmp_path, 
             assert await db.scalar(sa.select(tables.table(table).c.total)) == 100 + sum(later)
             assert await ask(tables, SHOWN) == [(2,)]
             assert await tables.problem(table) == ""
+
+
+@pytest.mark.thorough
+@on_sqlite
+async def test_the_next_state_resolves_a_dead_letter_and_a_dropped_state_has_no_row(system, url):
+    class Shares(Table):
+        member: str = key()
+        share: int = 0
+
+        @on(Loans)
+        def changed(self, state: Loans) -> None:
+            self.share = 12 // sum(state.copies.values())
+
+    async def lend(copies):
+        await system.get(Member, "ann").lend(["emma"], copies)
+        await tables.caught_up(Shares, deadline_s=PATIENCE_S)
+
+    async with Projections(system, url, [Shares]) as tables:
+        for copies in (1, -1, 2):
+            await lend(copies)
+        await is_soon(tables, "SELECT share FROM shares", [(6,)])
+        await lend(-2)
+        assert await resolve_dead_letters(tables.engine, None, "drop") == 1
+        await is_soon(tables, "SELECT share FROM shares", [])
+        assert await verify_table(system.store, tables.engine, Shares, lambda *_: None) == (1, 0, [])

@@ -5,6 +5,6 @@
 - ``progress``: a version's cursors. ``skipping``: the events and fields that it has passed unread.
 - ``names``, ``postgres_names``: the names of a version's objects. ``isolation``: keeps versions apart.
 - ``views``, ``postgres_views``: show one version to readers. ``json_columns``: reads the columns of release 0.1.1.
-- ``versioned_table``: a table for queries and handlers, whose name follows the version.
+- ``renaming``: points the SQL of a ``Projection`` at the version that it runs as.
 - ``admin``: rebuilds, accepts or drops a version.
 """

@@ -48,6 +48,7 @@ def convert(version: Version, events: Sequence[str]) -> None:
         version.loss |= _loss_in(value)
     for value in marks["accepted"]:
         version.accepted |= _loss_in(value)
+        version.lacks_events |= bool(version.accepted.positions)
     for value in marks["runs"]:
         process, _, until_s = value.partition(":")
         version.leases[process] = Lease(0, float(until_s), is_node=False)

@@ -1,6 +1,7 @@
 """Reads and writes the record of a version, which is a row of ``STATE``."""
 
 import secrets
+import time
 from typing import Any, Final
 
 import msgspec
@@ -70,6 +71,7 @@ def save_version(db: sa.Connection, version: Version) -> None:
 
 def add_version(db: sa.Connection, version: Version) -> None:
     version.database = secrets.token_hex(4)
+    version.created_s = time.time()
     db.execute(sa.insert(STATE), _columns_of(version, []))
 
 

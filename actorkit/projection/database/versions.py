@@ -96,6 +96,7 @@ class Version(msgspec.Struct, kw_only=True):
     """The id of the journal that it follows. If it is empty, the next process sets it."""
     database: str = ""
     """A random id. Nodes that read different ids use different databases."""
+    created_s: float = 0
 
     phase: Phase = Phase.FILLING
     stopped: str = ""
@@ -142,6 +143,8 @@ class Version(msgspec.Struct, kw_only=True):
     """The loss for which it has stopped."""
     accepted: Loss = Loss()
     """The loss without which it goes on."""
+    lacks_events: bool = False
+    """True if it has accepted a loss, or has copied rows from a version that lacks events."""
     carried: Loss = Loss()
     """The loss for which it copies rows from the version ``carried_from``."""
     carried_from: int = 0

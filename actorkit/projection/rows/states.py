@@ -11,7 +11,7 @@ import asyncio
 import sys
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import batched
@@ -193,9 +193,14 @@ class States:
 
 
 async def replayed_rows(
-    store: Store, columns: Columns, entity_type: EntityType, stream: str, until: int = sys.maxsize
+    store: Store,
+    columns: Columns,
+    entity_type: EntityType,
+    stream: str,
+    until: int = sys.maxsize,
+    dropped: Container[tuple[str, int]] = (),
 ) -> EntityRows:
-    """Returns an entity's rows at a position of its shard, from a replay without snapshots."""
+    """Replays an entity without snapshots, and returns its rows at a position. A dropped state has none."""
     start = await newest_origin(store, stream, None, None)
     while start and (await store.read_stream(stream, after=start - 1, limit=1))[0].position > until:
         start = await newest_origin(store, stream, start - 1, None)
@@ -209,7 +214,7 @@ async def replayed_rows(
             break
         await fold_in_slices(recovery, entity_type, stream, page_of(records))
         last = records[-1]
-    if last is None:
+    if last is None or (stream, last.sequence) in dropped:
         return {}
     return rows_of_state(columns, entity_type, recovery.state, last)
 

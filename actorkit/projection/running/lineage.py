@@ -10,8 +10,9 @@ Queries change over only after the new version has passed all writes that a call
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import structlog
@@ -23,8 +24,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.projection.database import admin
 from actorkit.projection.database.kept import exclusive
 from actorkit.projection.database.records import read_versions
-from actorkit.projection.database.versioned_table import Place
-from actorkit.projection.database.versions import Version, numbered
+from actorkit.projection.database.versions import Version, numbered, shown_of
+from actorkit.projection.outputs import Output
 from actorkit.projection.running.feed import Feed
 from actorkit.projection.running.problems import ProjectionStopped, first_line
 from actorkit.projection.running.projector import Closed, Projector
@@ -45,7 +46,6 @@ class Lineage:
         self._projectors = [first]
         self.read = first
         """The projector whose tables queries read."""
-        self._places: dict[Place, str] = {}
         self._lock = asyncio.Lock()
         self._is_checked = asyncio.Event()
         self._rebuild_at_s = 0.0
@@ -54,22 +54,15 @@ class Lineage:
     def newest(self) -> Projector:
         return self._projectors[-1]
 
+    def output_of(self, version: int) -> Output:
+        return next(each.output for each in self._projectors if each.output.version == version)
+
     def begin_with(self, projector: Projector) -> None:
         self._projectors = [projector]
         self._read_from(projector)
 
-    def keep_current(self, place: Place, view: str) -> None:
-        """Keeps a place at the table that queries read."""
-        self._places[place] = view
-        self.point_places()
-
-    def point_places(self) -> None:
-        for place, view in self._places.items():
-            place.name = self.read.output.tables[view].name
-
     def _read_from(self, projector: Projector) -> None:
         self.read = projector
-        self.point_places()
         projector.progress.engine.sync_engine.clear_compiled_cache()
 
     def start(self, feed: Feed) -> None:
@@ -97,24 +90,38 @@ class Lineage:
             await self._rebuild_after_restore()
             versions = max((each.health for each in self._projectors), key=lambda each: each.read_at_s).versions
             own = [each for each in versions if each.origin == self.read.output.origin]
-            if own and own[-1].version > self.read.output.version and own[-1].version != self.newest.output.version:
-                await self._add(own[-1])
-            await self._move_queries()
+            if not own:
+                return
+            remaining = [each for each in self._projectors if _record_of(each, own) is not None]
+            if self.read not in remaining:
+                # An operator has given up a rebuild.
+                earlier = remaining[0] if remaining else await self._add(shown_of(own) or own[-1])
+                self._read_from(earlier or self.read)
             for projector in self._projectors.copy():
-                stored = numbered(own, projector.output.version)
+                stored = _record_of(projector, own)
                 is_needed = stored is not None and (stored.shown or stored is own[-1])
                 if projector is not self.read and not is_needed:
-                    self._projectors.remove(projector)
-                    await despite_cancellation(projector.close)
+                    await despite_cancellation(partial(self._end, projector))
+            if own[-1].version > self.newest.output.version:
+                await self._add(own[-1])
+            await self._move_queries()
 
-    async def _add(self, version: Version) -> None:
+    async def _end(self, projector: Projector) -> None:
+        try:
+            await projector.close()
+        finally:
+            self._projectors.remove(projector)
+
+    async def _add(self, version: Version) -> Projector | None:
         try:
             projector = await self._open_version(version.version)
         except ConfigurationError as error:
             await self._refuse(version, error)
-            return
+            return None
         self._projectors.append(projector)
+        self._projectors.sort(key=lambda each: each.output.version)
         projector.start(self._feed, self._is_checked)
+        return projector
 
     async def _refuse(self, version: Version, error: ConfigurationError) -> None:
         progress = self.read.progress.of_version(version.version)
@@ -128,7 +135,9 @@ class Lineage:
         if newest is self.read or newest.health.wholeness.why_not:
             return
         # From now on, callers wait for both versions.
-        if self.read.health.wholeness.why_not or await newest.passes(self.read, _PASSING_S):
+        if self.read.health.wholeness.why_not or (
+            not newest.health.showing.old_snapshots and await newest.passes(self.read, _PASSING_S)
+        ):
             self._read_from(newest)
 
     async def _rebuild_after_restore(self) -> None:
@@ -185,7 +194,8 @@ class Lineage:
                 raise
             return False
         await self.follow()
-        return newest is self.newest and (newest is self.read or bool(newest.health.wholeness.why_not))
+        is_held = newest.health.wholeness.why_not or newest.health.showing.old_snapshots
+        return newest is self.newest and (newest is self.read or bool(is_held))
 
     async def reached(self, scope: Scope, what: str, deadline_s: float) -> None:
         """Waits until the rows that queries read have some writes, and will not lose them. Raises ``TimeoutError``."""
@@ -195,8 +205,9 @@ class Lineage:
             try:
                 await left[0].reached(scope, what, deadline_s, until_s, lambda: left[0] in self._awaited())
             except Closed:
-                if left[0] in self._awaited():
+                if left[0] in self._awaited() and not self._lock.locked():
                     raise
+                await self.follow()
             else:
                 done.append(left[0])
         if self.read.health.wholeness.why_not and self.newest is not self.read:
@@ -215,3 +226,11 @@ class Lineage:
         with suppress(Closed):
             return await self.newest.problem(deadline_s)
         return ""
+
+
+def _record_of(projector: Projector, versions: Sequence[Version]) -> Version | None:
+    """Returns ``None`` if the projector's version was dropped, even if a later rebuild has got its number."""
+    stored = numbered(versions, projector.output.version)
+    if stored is None or stored.created_s != projector.output.created_s:
+        return None
+    return stored

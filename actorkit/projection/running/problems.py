@@ -63,26 +63,26 @@ async def stored_problem(store: Store, engine: AsyncEngine, name: str, version: 
     try:
         await check_cursors(store, cursors)
     except BrokenLog as broken:
-        return broken_problem(broken, stored)
+        return broken_problem(broken, stored, can_carry=False)
     return ""
 
 
-def broken_problem(broken: BrokenLog, version: Version) -> str:
+def broken_problem(broken: BrokenLog, version: Version, *, can_carry: bool) -> str:
     if broken.reason == EVENTS_REMOVED:
-        return f"{broken}. {choices_after_loss(version.name, version.version, is_table=version.is_table)}"
+        return f"{broken}. {choices_after_loss(version.name, version.version, is_table=version.is_table, can_carry=can_carry)}"
     remedy = "Restore the journal from a backup, then run" if broken.reason == "gap" else "Run"
     return f"{broken}. {remedy} {rebuild_command(version)}"
 
 
-def choices_after_loss(name: str, version: int, *, is_table: bool) -> str:
+def choices_after_loss(name: str, version: int, *, is_table: bool, can_carry: bool) -> str:
+    """``can_carry`` is True if the projection has another version."""
     which = f"{name} --version {version}"
-    accept = f"To go on with the events that are left, run `actorkit projection accept-loss {which}`"
-    if not is_table:
-        return accept
-    return (
-        f"To copy the rows of those entities from another version, run `actorkit projection carry-over {which}`. "
-        f"{accept}. A Table that follows the entity's state needs no old events"
-    )
+    choices = [f"To go on with the events that are left, run `actorkit projection accept-loss {which}`"]
+    if is_table and can_carry:
+        choices.append(f"To copy those entities' old rows, run `actorkit projection carry-over {which}`")
+    if is_table:
+        choices.append("A Table that follows the entity's state needs no old events")
+    return ". ".join(choices)
 
 
 def rebuild_command(version: Version) -> str:

@@ -88,7 +88,7 @@ class Retirement:
 def _only_copy(own: Version, old: Version) -> str:
     """Returns the reason if this version may lack rows of an old one that no build can compute."""
     outlasts_events = old.has_keep or own.has_keep or (old.keeps_rows and (old.has_retention or own.has_retention))
-    has_all = not (own.accepted.positions or own.follows_state) and own.keeps_rows >= old.keeps_rows
+    has_all = not (own.lacks_events or own.follows_state) and own.keeps_rows >= old.keeps_rows
     if old.follows_state or has_all or not outlasts_events:
         return ""
     return "it may have the only copy of rows whose events retention has removed"

@@ -3,6 +3,9 @@
 A later version takes the views once no node needs the earlier one. After a rollback, the earlier version takes them
 back, because nothing updates the later one any more. Between nodes, the heartbeats decide both. If a separate process
 may be involved, the earlier version waits until the later one has had neither a lease nor progress for about 15 s.
+
+A transaction with a snapshot from before the catch-up would find the new tables empty or half full. So the switch
+waits for those too, as long as some process keeps the shown version up.
 """
 
 import asyncio
@@ -13,6 +16,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.projection.database.kept import LETTER, WAITING, exclusive, is_passing
+from actorkit.projection.database.postgres_views import open_snapshots
 from actorkit.projection.database.progress import Progress
 from actorkit.projection.database.records import read_versions
 from actorkit.projection.database.versions import Phase, Version, shown_of
@@ -49,6 +53,8 @@ class Showing:
         """What must become true before the switch, without an operator."""
         self.is_held_by_reader = False
         """True if that is the end of a long transaction."""
+        self.old_snapshots: set[str] | None = None
+        """The transactions from before the catch-up for which readers must keep the shown version."""
         self._looks = 0
         self.retry_at_s = 0.0
 
@@ -86,7 +92,8 @@ class Showing:
                 self.obstacle = await self._compare_letters(db, shown)
                 if self.obstacle:
                     return
-                self.awaited = self._source.awaited()
+                await self._look_at_snapshots(db, shown)
+                self.awaited = self._source.awaited() or self.awaited
                 if self.awaited:
                     return
             elif seen is None or seen.version != shown.version:
@@ -99,6 +106,18 @@ class Showing:
                 self.is_held_by_reader = True
                 return
         await db.run_sync(show, progress.name, progress.version, by_node=self._source.is_node)
+
+    async def _look_at_snapshots(self, db: AsyncConnection, shown: Version) -> None:
+        earlier = self.old_snapshots
+        self.old_snapshots = set()
+        if earlier == set() or not is_run(shown, self._source):
+            return
+        self.old_snapshots = await db.run_sync(open_snapshots)
+        if earlier is not None:
+            self.old_snapshots &= earlier
+        if self.old_snapshots:
+            self.awaited = "the transactions that began during its build have ended"
+            self.is_held_by_reader = earlier is not None and not self._source.awaited()
 
     async def _compare_letters(self, db: AsyncConnection, shown: Version) -> str:
         waiting = sa.select(LETTER.c.version, sa.func.count()).filter_by(name=shown.name)
