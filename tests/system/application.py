@@ -49,6 +49,8 @@ SHIPPING_H = 30
 RETURNS_H = 20
 RETRY_H = 30
 SUMMARY_TIMEOUT_H = 35
+BASKETS_KEEP_H = 12
+SCALE_KEEP_H = 24
 SPONSOR = "cyd"
 """The shopper who pays the discount on every order."""
 ENGRAVING = "job.shop_engrave"
@@ -155,7 +157,7 @@ class Items(State):
         self.count += 1
 
 
-class ShopBasket(PersistentActor[Items, Picked], keep_deleted=timedelta(hours=12)):
+class ShopBasket(PersistentActor[Items, Picked], keep_deleted=timedelta(hours=BASKETS_KEEP_H)):
     """Lives for a moment."""
 
     @command

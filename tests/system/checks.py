@@ -2,10 +2,11 @@
 
 import asyncio
 import json
+import re
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
-from itertools import groupby
+from itertools import cycle, groupby
 from typing import Any
 
 import msgspec
@@ -22,9 +23,10 @@ from actorkit._node.admin.runs import count_runs
 from actorkit.errors import JournalUnavailable, Unavailable
 from actorkit.journal.archive import Cleanup
 from actorkit.journal.reading.browsing import last_sequence
+from actorkit.journal.records import DELETED_TYPE
 from actorkit.limits.listing import read_limit
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.projection import ProjectionStopped
+from actorkit.projection import Projections, ProjectionStopped
 from actorkit.projection.running.problems import WAITS
 from actorkit.readmodel import at_least
 from actorkit.schedules.listing import list_schedules
@@ -46,7 +48,10 @@ _WAITS_FOR = {
     "work": "request AddWork",
     "retry": "of order_spare at",
 }
+_STATE_TABLES = "loads", "last_loads"
+SCALE_TABLES = *_STATE_TABLES, "weighings"
 _DELETION_TABLES = "stream", "record", "origin", "link", "archived"
+_REMOVED = "retention has removed events"
 _UNPACKED_GAPS_MAX = 31
 """From 32 rows on, the archived gaps of a shard are packed into a bitmap."""
 
@@ -373,72 +378,163 @@ async def searches_find_exactly_the_matching_runs(model: Model, real: Deployment
 # Projections
 
 
-async def rebuild(model: Model, real: Deployment, name: str) -> None:
-    await cli("projection", "rebuild", name, "--yes", "--database", real.reports.url)
+async def rebuild(model: Model, real: Deployment, name: str, *options: str) -> None:
+    await cli("projection", "rebuild", name, *options, "--yes", "--database", real.reports.url)
     if name == "receipts":
         model.receipts_sent.clear()
 
 
 @check
-async def projections_stop_only_after_a_restore(model: Model, real: Deployment) -> None:
-    """A projection that has read beyond a restored backup may stop. The operator then rebuilds it."""
-    if not real.has_projections:
+async def projections_stop_only_after_a_restore_or_a_removal(model: Model, real: Deployment) -> None:
+    if real.has_projections:
+        await catch_up(model, real, real.node.outputs)
+        model.projections_may_stop = False
+
+
+async def catch_up(model: Model, real: Deployment, names: Collection[str]) -> None:
+    """Waits for some projections. The operator does what their stops ask for, if the model allows those stops."""
+    for name in names:
+        stop = await _stop_of(real, name)
+        if stop and _REMOVED not in stop:
+            await _rebuild_after_restore(model, real, name, stop)
+            stop = await _stop_of(real, name)
+        if stop:
+            await _decide_loss(model, real, name, stop)
+        model.current_tables.add(name)
+
+
+async def _stop_of(real: Deployment, name: str) -> str:
+    """Returns why a projection needs an operator. A table that follows the state never may."""
+    try:
+        await _caught_up(real, name)
+    except ProjectionStopped as error:
+        if name in _STATE_TABLES:
+            raise
+        return str(error)
+    return ""
+
+
+async def _versions(real: Deployment, name: str, stop: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """Returns the version that a stop names, and the others with the shown one first."""
+    number = int(re.findall(r"--version (\d+)", stop)[0])
+    listed = (await cli("projection", "list", "--json", "--database", real.reports.url)).json()
+    versions = {each["version"]: each for each in listed if each["name"] == name}
+    stopped = versions.pop(number)
+    return stopped, sorted(versions.values(), key=lambda each: not each["shown"])
+
+
+async def _rebuild_after_restore(model: Model, real: Deployment, name: str, stop: str) -> None:
+    """A version that has read beyond a restored backup stops. One that was not running stops when it next does."""
+    if name == "receipts":
+        assert model.projections_may_stop, stop
+        await real.set_projections(running=False)
+        await rebuild(model, real, name)
+        await real.set_projections(running=True)
         return
-    for name in real.node.outputs:
-        try:
-            await _caught_up(real, name)
-        except ProjectionStopped:
-            if not model.projections_may_stop:
-                raise
-            await real.set_projections(running=False)
-            await rebuild(model, real, name)
-            await real.set_projections(running=True)
-            await _caught_up(real, name)
-    model.projections_may_stop = False
+    stopped, _ = await _versions(real, name, stop)
+    assert model.projections_may_stop or (model.was_restored and not stopped["shown"]), stop
+    await rebuild(model, real, name, f"--version={stopped['version']}")
+
+
+async def _decide_loss(model: Model, real: Deployment, name: str, stop: str) -> None:
+    """Carries rows over from any version that has them, and otherwise accepts the loss."""
+    assert _REMOVED in stop
+    assert model.may_lack_events(name), stop
+    stopped, others = await _versions(real, name, stop)
+    options = name, "--version", stopped["version"], "--database", real.reports.url
+    for source in others:
+        model.carried_tables.add(name)
+        output = await cli("projection", "carry-over", *options, "--from", source["version"], may_fail=True)
+        stop = await _stop_of(real, name)
+        if not stop:
+            return
+        assert _REMOVED in stop
+        assert name not in model.current_tables, f"The shown version has all rows: {output.text} {stop}"
+    assert name not in model.current_tables, stop
+    model.accept_loss(name)
+    await cli("projection", "accept-loss", *options)
+    await _caught_up(real, name)
 
 
 @asynccontextmanager
 async def reading_whole_tables(model: Model, real: Deployment) -> AsyncIterator[None]:
-    """Queries every node's table and the SQL view without a pause. The block must change no entity."""
+    """Reads the tables during a deploy or a rebuild, and until they have caught up. The block must change no entity."""
     if not real.has_projections:
         yield
         return
     await _caught_up(real, "points")
-    deposited = _deposited(model)
-    whole = [{id: release * cents for id, cents in deposited.items()} for release in (1, 2, 3)]
+    async with reading(model, real, ["points", "balances", "picks", *SCALE_TABLES]):
+        yield
+        await catch_up(model, real, [name for name in real.node.outputs if name not in ("receipts", "statement")])
+
+
+@asynccontextmanager
+async def reading(model: Model, real: Deployment, names: Sequence[str]) -> AsyncIterator[None]:
+    """Queries some tables on every node, and their SQL views, all the time."""
+    shown = {name: table for name, table in real.node.outputs.items() if name in model.current_tables}
     is_over = False
 
-    async def read_all() -> None:
+    def must_answer(name: str) -> bool:
+        """The shown version stands in while a node runs it, if it has all columns."""
+        running = [node.outputs.get(name) for node in real.nodes if node.projections is not None]
+        return name != "balances" and name in shown and shown[name] in running
+
+    async def read(projections: Projections, name: str, table: Any) -> None:
+        async with projections.engine.connect() as db:
+            if name in shown:
+                _rows_are_whole(model, name, (await db.execute(sa.select("*").select_from(sa.table(name)))).all())
+            try:
+                rows = await db.execute(sa.select(projections.table(table)))
+            except Unavailable:
+                if must_answer(name):
+                    raise
+            else:
+                _rows_are_whole(model, name, rows.all())
+
+    async def read_on_every_node(name: str) -> None:
         for node in list(real.nodes):
             async with node.reading:
-                if (projections := node.projections) is None:
-                    continue
-                async with projections.engine.connect() as db:
-                    assert dict((await db.execute(sa.text("SELECT shopper, points FROM points"))).all()) in whole
-                    # Each release has the columns of `Points`, so the shown version can always stand in.
-                    rows = await db.execute(sa.select(projections.table(node.outputs["points"])))
-                    assert dict(rows.all()) in whole
-                    with suppress(Unavailable):
-                        balances = projections.table(node.outputs["balances"])
-                        assert set(await db.scalars(sa.select(balances.c.shopper))) == model.living().keys()
+                if node.projections is not None and name in node.outputs:
+                    await read(node.projections, name, node.outputs[name])
 
     async def keep_reading() -> None:
+        turns = cycle(names)
         while not is_over:
-            await read_all()
+            await read_on_every_node(next(turns))
             await asyncio.sleep(0.005)
 
     async with asyncio.TaskGroup() as group:
         group.create_task(keep_reading())
         try:
             yield
-            await tables_have_caught_up(real)
         finally:
             is_over = True
 
 
-async def tables_have_caught_up(real: Deployment) -> None:
-    for name in ("points", "balances", "picks"):
-        await _caught_up(real, name)
+def _rows_are_whole(model: Model, name: str, rows: Sequence[Any]) -> None:
+    """The rows are a fold of all that the callers have done, by the code of any release."""
+    weighings = model.journal.weighings
+    total = sum(grams for _, grams in weighings)
+    match name:
+        case "points":
+            deposited = _deposited(model).items()
+            assert dict(rows) in [{id: release * cents for id, cents in deposited} for release in (1, 2, 3)]
+        case "balances":
+            assert {row.shopper: row.cents for row in rows} == {id: each.cents for id, each in model.living().items()}
+        case "picks":
+            picks = Counter({row.basket: row.picks for row in rows})
+            # Each use of a basket is a pick and a deletion.
+            uses = Counter({id: version // 2 for id, version in model.journal.basket_versions.items()})
+            assert picks <= uses
+            assert (uses - picks).keys() <= model.doubtful_baskets
+        case "loads":
+            assert [row.grams for row in rows] == [total] * bool(weighings)
+        case "last_loads":
+            assert sorted(row.grams for row in rows) == sorted({grams for _, grams in weighings[-2:]})
+        case "weighings":
+            certain = sum(grams for at_h, grams in weighings if at_h > model.lost_weighings_h)
+            assert len(rows) <= bool(weighings)
+            assert certain <= sum(row.grams for row in rows) <= total
 
 
 def _deposited(model: Model) -> Counter[str]:
@@ -538,16 +634,32 @@ async def edited_tables_have_the_rows_of_the_present_code(model: Model, real: De
         return
     async with projections.engine.connect() as db:
         points = {row.shopper: row.points for row in await db.execute(sa.text("SELECT * FROM points"))}
-        picks = {row.basket: row.picks for row in await db.execute(sa.text("SELECT * FROM picks"))}
     assert points == {id: model.release * cents for id, cents in _deposited(model).items()}
-    for id in (picks.keys() | model.journal.basket_versions.keys()) - model.doubtful_baskets:
-        # Each use of a basket is a pick and a deletion.
-        assert picks.get(id, 0) == model.journal.basket_versions[id] // 2, id
+
+
+@check
+async def tables_outlast_retention(model: Model, real: Deployment) -> None:
+    """Only a row that an operator has carried over may come from the code of another release."""
+    node = real.node
+    if node.projections is None:
+        return
+    for name in node.outputs.keys() & {"picks", *SCALE_TABLES}:
+        async with node.projections.engine.connect() as db:
+            rows = (await db.execute(sa.select(node.projections.table(node.outputs[name])))).all()
+            assert sorted(await db.execute(sa.select("*").select_from(sa.table(name)))) == sorted(rows), name
+        _rows_are_whole(model, name, rows)
+        if name not in model.carried_tables:
+            # The row of a deletion alone has the default.
+            assert {row.release for row in rows} <= {0, model.release}, name
+        if name == "loads" and rows:
+            assert (rows[0].grams, rows[0].fees) == await scale(real).totals()
 
 
 @check
 async def no_table_has_a_deleted_entity(model: Model, real: Deployment) -> None:
     deleted = model.journal.shoppers.keys() - model.living().keys()
+    if "weighings" in model.journal.expiring_h and not model.journal.weighings:
+        deleted.add("scale")
     if real.has_projections and deleted:
         for table, rows in (await real.reports.rows()).items():
             assert not [row for row in rows if deleted.intersection(row[:1])], table
@@ -761,6 +873,8 @@ async def the_scale_keeps_its_state_and_a_day_of_events(model: Model, real: Depl
     if not model.journal.weighings:
         return
     records = await real.node.system.store.read_stream("ShopScale/scale", after=0, limit=10_000)
+    deletions = [number for number, each in enumerate(records, 1) if each.type == DELETED_TYPE]
+    records = records[max(deletions, default=0) :]
     left = [msgspec.msgpack.decode(each.payload)["grams"] for each in records if each.type == "Weighed"]
     removed = model.journal.weighings[: len(model.journal.weighings) - len(left)]
     assert left == [grams for _, grams in model.journal.weighings[len(removed) :]]

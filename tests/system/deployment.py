@@ -85,6 +85,7 @@ class Node:
     projections: Projections | None = None
     tables: Any = None
     """The release whose tables the node runs, if that is another one."""
+    has_scale_tables: bool = False
     reading: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held by a query in the background, which ends before the projections close."""
     worker: Worker | None = None
@@ -96,6 +97,8 @@ class Node:
         release = self.tables or self.release
         tables = {"balances": release.Balances, "deposits": release.Deposits}
         tables |= {"points": release.Points, "picks": release.Picks}
+        if self.has_scale_tables:
+            tables |= {"loads": release.Loads, "last_loads": release.LastLoads, "weighings": release.Weighings}
         ordered = {} if self.statement is None else {"statement": self.statement}
         return {**tables, "receipts": self.receipts, **ordered}
 
@@ -146,6 +149,8 @@ class Deployment:
         """The highest fence with which each kiosk has answered."""
         self.release = 1
         self.has_projections = True
+        self.has_scale_tables = False
+        """Only the trials that add these tables pay for them."""
         self.has_workers = False
         self.token = ""
         """The write token that a browser keeps, through restores and deploys."""
@@ -454,5 +459,6 @@ class Deployment:
             await self._open_projections(node)
 
     async def _open_projections(self, node: Node) -> None:
+        node.has_scale_tables = self.has_scale_tables
         outputs = list(node.outputs.values())
         node.projections = await Projections(node.system, self.reports.url, outputs).__aenter__()

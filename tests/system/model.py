@@ -5,9 +5,11 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import count
+from math import inf
 from typing import NamedTuple
 
 from tests.system.application import (
+    BASKETS_KEEP_H,
     BONUS_AFTER_H,
     BOOKING,
     ENGRAVING,
@@ -16,6 +18,7 @@ from tests.system.application import (
     REPAIR,
     RETRY_H,
     RETURNS_H,
+    SCALE_KEEP_H,
     SHIPPING_H,
     SPONSOR,
     SUMMARY_TIMEOUT_H,
@@ -173,7 +176,9 @@ class Journal:
     payments: dict[str, tuple[int, int] | int] = field(default_factory=dict)
     """The result of each transaction that has an idempotency key."""
     weighings: list[tuple[int, int]] = field(default_factory=list)
-    """The hour and the grams of each event of the scale, including those that `keep` has removed."""
+    """The hour and the grams of each event since the scale's last deletion, including those that `keep` has removed."""
+    expiring_h: dict[str, int] = field(default_factory=dict)
+    """For each table of events, the hour from which retention may remove one that it needs."""
     swept_h: int = 0
     basket_versions: Counter[str] = field(default_factory=Counter)
     cards: dict[str, int] = field(default_factory=dict)
@@ -213,8 +218,16 @@ class Model:
         self.backup: Journal | None = None
         self.backup_h = self.now_h = 0
         self.release = 1
+        self.has_scale_tables = False
+        self.current_tables: set[str] = set()
+        """The projections whose shown version has missed no event since the last check, and has read no lost one."""
+        self.carried_tables: set[str] = set()
+        """The tables that an operator has told to copy rows. Those rows may come from the code of another release."""
         self.doubtful_baskets: set[str] = set()
-        """The baskets whose kept row may lack picks that retention removed unread, or have some that a restore lost."""
+        """The baskets whose row may lack picks, because an operator has accepted a loss."""
+        self.lost_weighings_h = -1
+        """The table of weighings may lack those up to this hour, for the same reason."""
+        self.was_restored = False
         self.projections_may_stop = False
         """True from a restore until the projections have next been checked."""
         self.has_lost_segments = False
@@ -363,7 +376,13 @@ class Model:
     def use_basket(self, id: str) -> tuple[int, int]:
         """A reused id starts empty, and its version keeps counting."""
         self.journal.basket_versions[id] += 2
+        self.journal.expiring_h.setdefault("picks", self.now_h + BASKETS_KEEP_H)
         return 1, self.journal.basket_versions[id] - 1
+
+    def weigh(self, grams: int) -> int:
+        self.journal.weighings.append((self.now_h, grams))
+        self.journal.expiring_h.setdefault("weighings", self.now_h + SCALE_KEEP_H)
+        return sum(grams for _, grams in self.journal.weighings)
 
     def stamp(self, card: str, stamps: int, key: str) -> int:
         if key not in self.journal.replies:
@@ -751,6 +770,15 @@ class Model:
                 del self.journal.runs[run.name]
                 self.journal.removals[run.name] += 1
 
+    def may_lack_events(self, table: str) -> bool:
+        return self.journal.expiring_h.get(table, inf) <= self.journal.swept_h
+
+    def accept_loss(self, table: str) -> None:
+        if table == "picks":
+            self.doubtful_baskets.update(self.journal.basket_versions)
+        else:
+            self.lost_weighings_h = max(self.lost_weighings_h, self.journal.swept_h - SCALE_KEEP_H)
+
     def archive(self) -> None:
         for shopper in self.journal.shoppers.values():
             for event in shopper.events:
@@ -781,7 +809,8 @@ class Model:
         assert self.backup is not None
         self.has_lost_segments |= self.journal.has_archive
         self.lost_seats |= self.seats_since_backup
-        self.doubtful_baskets.update(self.journal.basket_versions - self.backup.basket_versions)
+        self.current_tables.clear()
+        self.was_restored = True
         self.journal, self.projections_may_stop = deepcopy(self.backup), True
         for run in self.runs(PAYOUT, "held"):
             if run.step == "transfer_out":

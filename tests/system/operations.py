@@ -311,11 +311,15 @@ async def use_basket(model: Model, real: Deployment, basket: str) -> None:
     await reference.discard()
 
 
-@operation(grams=[1, 20], weight=2)
+@operation(grams=[1, 20], weight=3)
 async def weigh(model: Model, real: Deployment, grams: int) -> None:
-    model.journal.weighings.append((model.now_h, grams))
-    reply = await checks.scale(real).weigh.options(idempotency_key=model.request)(grams)
-    assert reply == sum(grams for _, grams in model.journal.weighings)
+    assert await checks.scale(real).weigh.options(idempotency_key=model.request)(grams) == model.weigh(grams)
+
+
+@operation(when=lambda model: model.journal.weighings)
+async def clear_scale(model: Model, real: Deployment) -> None:
+    await checks.scale(real).clear()
+    model.journal.weighings.clear()
 
 
 @operation(when=lambda model: model.journal.weighings)
@@ -675,9 +679,13 @@ async def roll_back_tables(model: Model, real: Deployment) -> None:
         await real.deploy_tables(model.release)
 
 
-@operation(when=lambda model: model.journal.basket_versions)
-async def rebuild_picks(model: Model, real: Deployment) -> None:
-    await checks.rebuild(model, real, "picks")
+@operation(when=lambda model: not model.has_scale_tables, weight=4)
+async def add_scale_tables(model: Model, real: Deployment) -> None:
+    model.has_scale_tables = True
+    real.has_scale_tables = True
+    if real.has_projections:
+        async with checks.reading_whole_tables(model, real):
+            await real.deploy_tables(model.release)
 
 
 @operation(order=orders_at("held"), weight=5)
@@ -788,7 +796,7 @@ async def retention(model: Model, real: Deployment) -> None:
     model.sweep()
     assert await checks.replayed_scale(model, real) == replayed
     if not real.has_projections:
-        model.doubtful_baskets.update(model.journal.basket_versions)
+        model.current_tables.clear()
     await checks.cards_keep_no_past(model, real)
 
 
@@ -832,6 +840,8 @@ async def archive_outage(model: Model, real: Deployment, how: str, meanwhile: st
         await restart.function(model, real, 0)  # or the runs that could not be read would wait for an hour
         await real.sweep()
         model.sweep()
+        if not real.has_projections:
+            model.current_tables.clear()
 
 
 @operation()
@@ -867,6 +877,9 @@ async def restore(model: Model, real: Deployment) -> None:
         replaced = await real.journal.restore(real.backup)
         await checks.journal_diff_exports_the_lost_events(model, real, replaced)
     model.restore()
+    if real.has_projections and model.has_scale_tables:
+        async with checks.reading(model, real, checks.SCALE_TABLES):
+            await checks.catch_up(model, real, checks.SCALE_TABLES)
 
 
 @operation()
@@ -971,9 +984,19 @@ async def _work_without(partition: int, model: Model, real: Deployment, held: st
         await do(transfer(first, to, 1))
 
 
-@operation(name=["balances", "deposits", "receipts", "statement"])
+def _projections(model: Model) -> list[str]:
+    names = ["balances", "deposits", "points", "picks", "receipts", "statement"]
+    if model.has_scale_tables:
+        names += checks.SCALE_TABLES
+    return names
+
+
+@operation(name=_projections, weight=3)
 async def rebuild(model: Model, real: Deployment, name: str) -> None:
-    await checks.rebuild(model, real, name if name in real.node.outputs else "balances")
+    if name == "statement" and real.node.statement is None:
+        name = "balances"
+    async with checks.reading_whole_tables(model, real):
+        await checks.rebuild(model, real, name)
 
 
 @operation(when=lambda model: model.release < 3 and len(model.journal.basket_versions) < 10, lives=[10])

@@ -2,7 +2,7 @@
 
 Release 2 adds a step to `buy` and to `shop_repair`, and a column to `Balances`. Release 3 drops the workflow `flyer`.
 Only release 2 runs `charge` on the pool. Each release edits a handler of `Picks` and `Points`, and keeps their version.
-Each also edits an `@applies` method of `ShopScale`.
+Each also edits an `@applies` method of `ShopScale`, and the handlers of its three tables.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from actorkit import (
     State,
     applies,
     command,
+    field,
     inject,
     query,
     step,
@@ -32,6 +33,7 @@ from tests.system.application import (
     PAYOUT,
     REPAIR,
     RETURNS_H,
+    SCALE_KEEP_H,
     SPONSOR,
     AddWork,
     Approval,
@@ -131,22 +133,66 @@ if RELEASE < 3:
 class Weights(State):
     grams: int = 0
     fees: int = 0
+    last_two: list[int] = field(default_factory=list)
 
     @applies(Weighed)
     def weighed(self, event: Weighed) -> None:
         self.grams += event.grams
         self.fees += RELEASE * event.grams
+        self.last_two = [*self.last_two[-1:], event.grams]
 
 
-class ShopScale(PersistentActor[Weights, Weighed], keep=timedelta(days=1)):
+class ShopScale(PersistentActor[Weights, Weighed], keep=timedelta(hours=SCALE_KEEP_H)):
     @command
     def weigh(self, grams: int) -> int:
         self.emit(Weighed(grams))
         return self.state.grams
 
+    @command
+    def clear(self) -> None:
+        self.delete()
+
     @query
     def totals(self) -> tuple[int, int]:
         return self.state.grams, self.state.fees
+
+
+class Loads(Table, entity=ShopScale):
+    scale: str = key()
+    grams: int = 0
+    fees: int = 0
+    release: int = 0
+
+    @on(Weights)
+    def changed(self, state: Weights) -> None:
+        self.grams = state.grams
+        self.fees = state.fees
+        self.release = RELEASE
+
+
+class LastLoads(Table, name="last_loads", entity=ShopScale):
+    """A row for each weight among the last two."""
+
+    scale: str = key()
+    grams: int = child_key()
+    release: int = 0
+
+    @on(Weights, each=lambda state: set(state.last_two), child=lambda grams: grams, replace=True)
+    def changed(self, state: Weights, grams: int) -> None:
+        self.release = RELEASE
+
+
+class Weighings(Table, entity=ShopScale):
+    """Needs the events that `keep` removes."""
+
+    scale: str = key()
+    grams: int = 0
+    release: int = 0
+
+    @on(Weighed)
+    def weighed(self, event: Weighed) -> None:
+        self.grams += event.grams
+        self.release = RELEASE
 
 
 class Balances(Table, version=min(RELEASE, 2)):

@@ -134,7 +134,7 @@ ON_SQLITE: dict[str, list[Step]] = {
     ],
     "edited handlers get new rows, and deleted baskets keep theirs": [
         op.deposit("ann", 10), op.use_basket("basket-1"), op.use_basket("basket-2"), op.pass_time(31), op.retention(),
-        op.use_basket("basket-1"), op.release("with a crash"), op.use_basket("basket-1"), op.rebuild_picks(),
+        op.use_basket("basket-1"), op.release("with a crash"), op.use_basket("basket-1"), op.rebuild("picks"),
         op.close_account("ann"), op.deposit("ann", 300), op.release("at once"),
     ],
     "a reader sees whole tables through an edit and its rollback": [
@@ -144,6 +144,23 @@ ON_SQLITE: dict[str, list[Step]] = {
     "edited handlers meet a restore, which keeps the rows of deleted baskets": [
         op.use_basket("basket-1"), op.pass_time(31), op.retention(), op.back_up(), op.release("at once"),
         op.deposit("ann", 10), op.use_basket("basket-2"), op.restore(), op.use_basket("basket-1"),
+    ],
+    "tables of the scale are added, edited and rebuilt after keep has removed its events": [
+        op.weigh(1), op.weigh(20), op.outlast_keep(), op.weigh(20), op.add_scale_tables(), op.clear_scale(),
+        op.weigh(1), op.weigh(20), op.outlast_keep(), op.weigh(20), op.release("at once"), op.rebuild("last_loads"),
+        op.rebuild("weighings"), op.weigh(1),
+    ],
+    "tables of the scale roll back to a version that has missed removed events": [
+        op.add_scale_tables(), op.weigh(1), op.roll_back_tables(), op.weigh(20), op.outlast_keep(),
+        op.rebuild("loads"), op.toggle_second_node(), op.roll_back_tables(), op.clear_scale(),
+    ],
+    "tables of the scale keep nothing that a restore has lost": [
+        op.add_scale_tables(), op.weigh(1), op.outlast_keep(), op.back_up(), op.weigh(20), op.roll_back_tables(),
+        op.restore(), op.weigh(1), op.release("at once"), op.clear_scale(), op.restore(), op.roll_back_tables(),
+    ],
+    "tables of the scale were not running when keep removed events": [
+        op.add_scale_tables(), op.weigh(1), op.toggle_projections(), op.weigh(20), op.outlast_keep(),
+        op.toggle_projections(), op.weigh(1),
     ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
@@ -327,6 +344,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     "a stored actor*",
     "a workflow can*",
     "edited handlers*",
+    "tables of the scale*",
     "running and queued*",
     "a deleted entity needs no archive",
     "an old pause*",
