@@ -917,5 +917,7 @@ def no_table_grows(before: dict[str, int], after: dict[str, int], *, deleted_ent
     allowed = {**dict.fromkeys(_DELETION_TABLES, deleted_entities), "gap": SHARDS * _UNPACKED_GAPS_MAX}
     # One shopper takes part in all lives. Its snapshots come on top of each shard's checkpoint and note of removals.
     allowed["snapshot"] = PersistenceSettings().snapshots_keep + SHARDS
+    # A shard's note of removals names the baskets' event, and the first and the last deletion that it covers.
+    allowed["removal_fact"] = 3 * SHARDS
     grown = {table: rows - before.get(table, 0) for table, rows in after.items()}
     assert {table: rows for table, rows in grown.items() if rows > SHARDS + allowed.get(table, 0)} == {}
