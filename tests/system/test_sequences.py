@@ -162,6 +162,13 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.add_scale_tables(), op.weigh(1), op.toggle_projections(), op.weigh(20), op.outlast_keep(),
         op.toggle_projections(), op.weigh(1),
     ],
+    "tables of the scale inherit no accepted loss from a history that a restore has replaced": [
+        op.back_up(), op.weigh(1), op.weigh(1), op.outlast_keep(), op.add_scale_tables(), op.toggle_projections(),
+        op.restore(), op.weigh(20), op.outlast_keep(), op.toggle_projections(),
+    ],
+    "a deleted entity leaves a version that has read beyond a restore": [
+        op.deposit("ann", 10), op.back_up(), op.deposit("ann", 10), op.restore(), op.close_account("ann"),
+    ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
         op.buy("order-1", "ann"), op.engrave("gift-1"), op.stamp("card-1", 1), op.release("after diff"),
@@ -347,6 +354,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     "tables of the scale*",
     "running and queued*",
     "a deleted entity needs no archive",
+    "a deleted entity leaves a version*",
     "an old pause*",
     "a request to a held run*",
     "an entity with only*",
