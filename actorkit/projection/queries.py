@@ -28,7 +28,7 @@ class QueriedTable(sa.Table):
     lineage: Lineage
 
     @property
-    def name(self) -> str:  # type: ignore[override]
+    def name(self) -> str:
         """The table of the version that queries read."""
         if "lineage" not in vars(self):
             return str(vars(self)["name"])

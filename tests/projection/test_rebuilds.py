@@ -44,7 +44,7 @@ class Mapped(Projection, name="items"):
     async def put(self, event: Put, cause: Cause, db) -> None:
         async with AsyncSession(db) as session:
             session.add(Line(id=cause.id, n=event.number))
-            await session.flush()
+            await session.commit()
 
 
 class Line: ...

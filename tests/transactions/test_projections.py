@@ -124,7 +124,7 @@ async def test_it_waits_for_a_promise_and_says_so_while_a_table_shows_half(scrib
         assert REGISTRY.get_sample_value("actorkit_projection_lag_seconds", {"projection": "ledger"}) > 60
         with pytest.raises(TimeoutError, match=id):
             await tables.reached(ledger, "b", deadline_s=0.3)
-        assert await ask(tables, EVENTS) == [("a", 1, 9)]
+        assert await ask(tables, FIRST_BUILD) == [("a", 1, 9)]
         await tables.caught_up(Balances)
         assert await ask(tables, "SELECT * FROM balances ORDER BY 1") == [("a", 9), ("b", 5)]
         assert await verify_table(scribe.store, tables.engine, Balances, lambda *_: None) == (2, 0, [])

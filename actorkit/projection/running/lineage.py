@@ -135,9 +135,10 @@ class Lineage:
         if newest is self.read or newest.health.wholeness.why_not:
             return
         # From now on, callers wait for both versions.
-        if self.read.health.wholeness.why_not or (
-            not newest.health.showing.old_snapshots and await newest.passes(self.read, _PASSING_S)
-        ):
+        is_due = bool(self.read.health.wholeness.why_not)
+        if not is_due and not newest.health.showing.old_snapshots:
+            is_due = await newest.passes(self.read, _PASSING_S)
+        if is_due:
             self._read_from(newest)
 
     async def _rebuild_after_restore(self) -> None:

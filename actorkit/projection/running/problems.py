@@ -69,7 +69,8 @@ async def stored_problem(store: Store, engine: AsyncEngine, name: str, version: 
 
 def broken_problem(broken: BrokenLog, version: Version, *, can_carry: bool) -> str:
     if broken.reason == EVENTS_REMOVED:
-        return f"{broken}. {choices_after_loss(version.name, version.version, is_table=version.is_table, can_carry=can_carry)}"
+        choices = choices_after_loss(version.name, version.version, is_table=version.is_table, can_carry=can_carry)
+        return f"{broken}. {choices}"
     remedy = "Restore the journal from a backup, then run" if broken.reason == "gap" else "Run"
     return f"{broken}. {remedy} {rebuild_command(version)}"
 

@@ -208,7 +208,8 @@ def test_a_stall_counts_from_the_oldest_waiting_record_unless_the_projection_mov
     def look(at_s, *, position, behind, oldest_s, state="complete"):
         now.s = at_s
         lag = Lag(behind, datetime.fromtimestamp(oldest_s, UTC) if behind else None)
-        watched = watch._look("db", ProjectionRow("p", 1, state, True, position, 0, ""), lag)
+        row = ProjectionRow("p", 1, state, True, position, 0, "", runs_since=datetime.fromtimestamp(0, UTC))
+        watched = watch._look("db", row, lag)
         watch._watched = {("db", "p", 1): watched}
         return watched.status, watched.trend
 
@@ -226,7 +227,7 @@ def test_a_stall_counts_from_the_oldest_waiting_record_unless_the_projection_mov
     assert look(961, position=9, behind=22, oldest_s=1, state="filling")[0] == "stalled"
 
 
-async def test_a_table_that_is_behind_is_stalled_at_once_if_no_node_runs(tmp_path, monkeypatch):
+async def test_a_table_that_is_behind_is_reported_at_once_if_no_node_runs(tmp_path, monkeypatch):
     monkeypatch.setattr("actorkit._node.console.lag._PROBE_S", 0)
     journal = f"sqlite:///{tmp_path}/journal.db"
 
@@ -242,7 +243,7 @@ async def test_a_table_that_is_behind_is_stalled_at_once_if_no_node_runs(tmp_pat
     store = journal_from_url(journal)
     await store.open(2)
     try:
-        assert await status(store) == "stalled"
+        assert await status(store) == "not running"
     finally:
         await store.close()
         await tables.engine.dispose()
