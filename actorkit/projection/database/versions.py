@@ -9,7 +9,7 @@ import msgspec
 EVENTS_REMOVED: Final = "events_removed"
 """The reason of a stop that an operator ends by accepting the loss, or by carrying rows over."""
 DROPPED: Final = "dropped"
-"""The reason of a stop after somebody has deleted a table or the cursors."""
+"""The reason of a stop after a table or the cursors were deleted by hand."""
 
 
 class Phase(StrEnum):
