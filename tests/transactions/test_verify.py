@@ -13,6 +13,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections
 from actorkit.transactions import verifying
 from tests.projection.boxes import ask
+from tests.projection.kit import decide
 from tests.replication.kit import cli
 from tests.sharding.retention.kit import MovableClock
 from tests.support.tiers import slow
@@ -193,7 +194,9 @@ async def test_a_journal_in_use_passes_with_rejections_retention_and_an_archive(
         await archive_journal(system.store, to=tmp_path / "cold", older_than=timedelta(days=2), now=later)
         await atomically(a.book([-8]), b.book([8]))
         await check()
-        async with Projections(system, f"sqlite:///{tmp_path}/tables.db", [ledger := Ledger()]) as tables:
+        ledger = Ledger()
+        await decide(system, f"sqlite:///{tmp_path}/tables.db", ledger, "accept-loss", "ledger")
+        async with Projections(system, f"sqlite:///{tmp_path}/tables.db", [ledger]) as tables:
             await tables.caught_up(ledger)
             rows = await ask(tables, "SELECT pocket, cents FROM ledger WHERE pocket IN ('a', 'b', 'c')")
         assert sorted(rows) == [("a", -8), ("b", 1), ("b", 4), ("b", 8), ("c", 2)]
