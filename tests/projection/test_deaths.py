@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import defaultdict
+from contextlib import AsyncExitStack, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -38,7 +39,10 @@ async def _live_until(statement: int, system: ActorSystem, url: str, told: Path)
                 died.set()
                 raise Died
 
-        async with projections:
+        # The end of the block gives up the leases, which is a statement too.
+        async with AsyncExitStack() as stack:
+            stack.enter_context(suppress(Died))
+            await stack.enter_async_context(projections)
             sa.event.listen(projections.engine.sync_engine, "before_cursor_execute", die)
             sa.event.listen(projections.engine.sync_engine, "commit", die)
             caught_up = asyncio.gather(*(projections.reached(Totals, str(n), deadline_s=60) for n in range(COUNTERS)))
@@ -53,6 +57,8 @@ async def _live_until(statement: int, system: ActorSystem, url: str, told: Path)
 @pytest.mark.heavy
 async def test_whichever_statement_is_the_last_one_each_event_counts_once(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(sink, "_STORING_S", 0)
+    # The statements of the first check and the first batch must be able to die too.
+    monkeypatch.setattr("actorkit.projection.projections._FIRST_CHECK_S", 0)
     url, told = f"sqlite:///{tmp_path}/tables.db", tmp_path / "told"
     async with ActorSystem(f"sqlite:///{tmp_path}/counters.db", shards=4) as system:
         for lives in count(1):

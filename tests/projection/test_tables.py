@@ -248,7 +248,11 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
         async def is_right() -> bool:
             return " 0 rows differ" in (await told("projection", "verify", "tests.projection.pools:Occupancy")).output
 
+        async def is_replaced() -> bool:
+            return "replaced" in (await told("projection", "list")).output
+
         await until(is_right)
+        await until(is_replaced)
         assert "1 marked to be dropped" in (await told("dead-letters", "drop", "--all")).output
         assert "occupancy 2 will pause" in (await told("projection", "pause", "occupancy")).output
         assert re.search(r"occupancy\W+2\W+paused", (await told("projection", "list")).output)

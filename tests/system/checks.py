@@ -657,7 +657,7 @@ async def tables_outlast_retention(model: Model, real: Deployment) -> None:
 
 @check
 async def no_table_has_a_deleted_entity(model: Model, real: Deployment) -> None:
-    deleted = model.journal.shoppers.keys() - model.living().keys()
+    deleted = {id for id, shopper in model.journal.shoppers.items() if shopper.events and not shopper.life}
     if "weighings" in model.journal.expiring_h and not model.journal.weighings:
         deleted.add("scale")
     if real.has_projections and deleted:
