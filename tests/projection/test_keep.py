@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from actorkit.errors import Unavailable
+from actorkit.errors import HistoryRemoved, Unavailable
 from actorkit.projection import AtLeastOnce, Projections, ProjectionStopped, Table, child_key, key, on
 from actorkit.projection.tools.verifying import verify_table
 from tests.projection.boxes import ask
@@ -231,3 +231,13 @@ async def test_the_check_of_a_node_tells_which_table_would_stop(one, url, tmp_pa
     assert edited.returncode == 1
     assert "actorkit projection carry-over rental --version 2" in edited.stderr
     assert await run(one.system, url, Sums, "SELECT version FROM actorkit_projection") == [(1,)]
+
+
+async def test_the_fixture_does_not_count_only_the_events_that_are_left(one, table_rows):
+    await one.dock.rent(100)
+    await one.expire()
+    await one.dock.rent(5)
+    with pytest.raises(HistoryRemoved):
+        await table_rows.of(one.system, Sums, "a")
+    await one.dock.close(then=3)
+    assert await table_rows.of(one.system, Sums, "a") == [Sums(id="a", bikes=3)]
